@@ -41,6 +41,7 @@ from depalma.agent.launch.plan import PLANNING_ERRORS, LaunchPlan
 from depalma.agent.leftovers.interrupted_attempts import InterruptedAttempts
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor.channel import Message
+from depalma.agent.monitor.exit_reports import COALESCE_S
 from depalma.agent.monitor.messages import ProcessExit, SpawnRequest
 from depalma.agent.monitor.spawner import FORK_SERVER
 from depalma.agent.monitor.stray_files import scratch_in
@@ -76,10 +77,8 @@ _INHERITED, _INHERITED_IN_SANDBOX = -1, -3
 _SECRET = frozenset(["DEPALMA_TOKEN", "DEPALMA_TOKEN_FILE"])
 #: These say where the agent was started. Whatever enters a task's working directory sets its PWD.
 _AGENT_DIRECTORIES = frozenset(["PWD", "OLDPWD"])
-#: Answers that come soon after others are collected for this long.
-_COALESCE_S = 0.001
-#: A worker with so many tasks stays busy for longer, and each reading costs the agent as much as a dozen answers.
-_BACKLOG_TASKS, _BACKLOG_COALESCE_S = 64, 0.004
+#: Answers that come soon after others are collected for at least this long.
+_LEAST_COALESCE_S = 0.001
 
 
 class CommandQueue:
@@ -148,6 +147,7 @@ class Runner:
         self._known_environments: set[int] = set()
         self._read_s = 0.0  #: when answers were read last
         self._unread: list[WorkerHandle] = []  #: workers whose answers are collected
+        self._reading: asyncio.TimerHandle | None = None  #: reads these, when the first of them must be
         for name in ("blobs/out", "blobs/cache", "code/trees/0"):
             (root / name).mkdir(mode=0o700, parents=True, exist_ok=True)
         empty_directory(root / "blobs/out")
@@ -457,8 +457,11 @@ class Runner:
             if queue.executor == number:
                 self.link.send(msg.Recall(number, slot))
                 return
-        handle = self.workers.get(number)
-        self.emit(Recalled(number, handle.recall() if handle is not None else ()))
+        unread: tuple[AttemptRef, ...] = ()
+        if (handle := self.workers.get(number)) is not None:
+            unread = handle.recall()
+            self.read_answers(handle)  # A task whose answer was put off must not count as one that has to be stopped.
+        self.emit(Recalled(number, unread))
 
     def stop_worker(self, number: int, grace_s: float) -> None:
         """Ends a worker process and everything below it. An idle one may first exit in order."""
@@ -501,38 +504,44 @@ class Runner:
             self.link.send((msg.Resume if resume else msg.Suspend)(key, reason))
 
     def _readable(self, handle: WorkerHandle) -> None:
-        """Reads a worker's answers at once, or batches them for a moment if others have just been read."""
-        now = time.monotonic()
-        if now - self._read_s > 2 * _COALESCE_S or self._awaits_one_answer(handle):
-            self._read_s = now
-            self.read_answers(handle)
+        """Reads a worker's answers, or puts that off while it has other tasks to run or others have just been read.
+
+        Each reading costs the masters a commit, which is more than a short task costs its worker.
+        """
+        loop, wait_s = asyncio.get_running_loop(), min(COALESCE_S, handle.spare_s)
+        if loop.time() - self._read_s < 2 * _LEAST_COALESCE_S and not self._awaits_one_answer(handle):
+            wait_s = max(wait_s, _LEAST_COALESCE_S)
+        if wait_s < _LEAST_COALESCE_S:
+            self._read_collected(handle)
             return
-        loop = asyncio.get_running_loop()
         loop.remove_reader(handle.near)
-        if not self._unread:
-            has_backlog = len(handle.sent) >= _BACKLOG_TASKS
-            loop.call_later(_BACKLOG_COALESCE_S if has_backlog else _COALESCE_S, self._read_collected)
         self._unread.append(handle)
+        if self._reading is None or loop.time() + wait_s < self._reading.when():
+            self._cancel_reading()
+            self._reading = loop.call_later(wait_s, self._read_collected)
+
+    def _cancel_reading(self) -> None:
+        if self._reading is not None:
+            self._reading.cancel()
+            self._reading = None
 
     def _awaits_one_answer(self, handle: WorkerHandle) -> bool:
         """Returns whether this worker has the only unanswered task, so that batching could gain nothing."""
         return len(handle.sent) == 1 and not any(other.sent for other in self.workers.values() if other is not handle)
 
-    def _read_collected(self) -> None:
-        """Reads the answers of the workers that `_readable` has put off for batching, and polls those workers again."""
-        self._read_s = time.monotonic()
-        unread, self._unread = self._unread, []
-        reports: list[Report] = []
+    def _read_collected(self, *others: WorkerHandle) -> None:
+        """Reads the answers that `_readable` has put off, and those of `others`, as one event."""
+        loop = asyncio.get_running_loop()
+        self._read_s = loop.time()
+        self._cancel_reading()
+        unread, self._unread = [handle for handle in self._unread if handle.number in self.workers], []
         for handle in unread:
-            if handle.number in self.workers:
-                reports += self._answers(handle)
-                asyncio.get_running_loop().add_reader(handle.near, self._readable, handle)
-        if reports:
-            self.emit(AttemptsEnded(tuple(reports)))
+            loop.add_reader(handle.near, self._readable, handle)
+        self.read_answers(*unread, *others)
 
-    def read_answers(self, handle: WorkerHandle) -> None:
-        """Reads the reports that a worker has sent, and gives them to the core as ended attempts."""
-        if reports := self._answers(handle):
+    def read_answers(self, *handles: WorkerHandle) -> None:
+        """Reads the reports that workers have sent, and gives them to the core as ended attempts."""
+        if reports := [report for handle in handles for report in self._answers(handle)]:
             self.emit(AttemptsEnded(tuple(reports)))
 
     def _answers(self, handle: WorkerHandle) -> list[Report]:

@@ -169,6 +169,25 @@ async def test_a_bad_function_costs_itself_only(
         assert words in report.error
 
 
+async def test_a_crash_among_short_tasks_loses_none_of_the_answers_before_it(
+    leader: FakeLeader, agent: AgentProcess, tmp_path: Path
+) -> None:
+    """The answers of a worker that has more to do wait in its socket."""
+
+    def note(index: int) -> None:
+        with open(tmp_path / "ran", "a") as file:
+            print(index, file=file)
+        if index % 100 == 99:
+            os.kill(os.getpid(), 9)
+
+    leader.job(1, function(note))
+    await leader.assign(*[Assignment(1, index, 1, 1, call(index)) for index in range(300)])
+    reports = [await leader.report((1, index, 1)) for index in range(300)]
+
+    assert [report.task for report in reports if report.outcome != "succeeded"] == [99, 199, 299]
+    assert sorted(map(int, (tmp_path / "ran").read_text().split())) == list(range(300))
+
+
 async def test_endless_output_of_a_function_is_cut(leader: FakeLeader, agent: AgentProcess) -> None:
     def talks(seconds: float) -> None:
         import time

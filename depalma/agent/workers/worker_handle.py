@@ -58,6 +58,7 @@ class WorkerHandle:
         self.key = 0  #: the monitor's name for it
         self.jobs: dict[int, None] = {}  #: the last few jobs that it was told about
         self.sent: dict[AttemptRef, LocalAttempt] = {}  #: sent and not answered, oldest first
+        self._task_s = 0.0  #: how long its last task took
         self.spool_stem = ""  #: the path of its spool files without their ending; set before the process starts
         self._output_readers: list[OutputReader] = []
         self._job_files: set[Path] = set()
@@ -65,6 +66,11 @@ class WorkerHandle:
         self.near.setblocking(False)
         for end in (self.near, self.far):
             end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _BUFFER_BYTES)
+
+    @property
+    def spare_s(self) -> float:
+        """How long its first answer may stay unread: about until half of the tasks behind that one have ended."""
+        return max(0, len(self.sent) - 1) // 2 * self._task_s
 
     def descriptor_for_child(self) -> int:
         """Returns a descriptor of the worker's end, to be given away."""
@@ -204,7 +210,7 @@ class WorkerHandle:
         """Turns a worker's answer into a report. Errors: ValueError if the name of its result file is no digest."""
         if outcome.digest and len(bytes.fromhex(outcome.digest)) != 32:  # It becomes the name of a file.
             raise ValueError("that is no SHA-256")
-        result = None
+        result, self._task_s = None, finished_at - started_at
         if outcome.inline is not None or outcome.digest:
             result = Payload(inline=outcome.inline or b"", digest=outcome.digest, size_bytes=outcome.size_bytes)
         return Report(

@@ -12,11 +12,24 @@ from typing import Any
 import pytest
 
 from depalma.agent.core.agent_core import AgentCore
-from depalma.agent.core.events import AttemptsEnded, Connected, Launch, Recalled, SendTasks, StartWorker, WorkerReady
+from depalma.agent.core.events import (
+    AttemptsEnded,
+    Connected,
+    Launch,
+    Recall,
+    Recalled,
+    SendTasks,
+    StartWorker,
+    Stopping,
+    WorkerReady,
+)
 from depalma.agent.monitor.messages import ToMonitor, encode
 from depalma.agent.runner import Runner
+from depalma.agent.workers.messages import MESSAGE_BYTES, Outcome
+from depalma.agent.workers.worker_handle import WorkerHandle
 from depalma.model import AttemptRef, JobSpec, Report
 from depalma.model.protocol import Assign, Assignment, JobTemplate, Welcome
+from tests.support.fake_leader import wait_until
 
 COMMAND = JobSpec(kind="command", argv=("true",))
 FUNCTION = JobSpec(kind="function", function="m:f")
@@ -62,6 +75,8 @@ class Agent:
                     self.runner.start_worker(action.worker, action.key, action.job, "")
                 elif isinstance(action, SendTasks):
                     self.runner.send_tasks(action.worker, action.attempts)
+                elif isinstance(action, Recall):
+                    self.runner.recall(action.executor)
 
     def assign(self, spec: JobSpec, *refs: AttemptRef, **fields: Any) -> None:
         jobs = tuple(JobTemplate(job, spec, 0, "") for job in sorted({ref[0] for ref in refs}))
@@ -91,6 +106,65 @@ async def test_more_than_a_workers_socket_holds_waits_without_going_round(agent:
 
     assert len(agent.core.executors.by_id[number].queue) > 1
     assert agent.core.executors.waiting
+
+
+def answer_next(handle: WorkerHandle) -> None:
+    """Does what a worker does with a task of 2 ms."""
+    task, _ = marshal.loads(handle.far.recv(MESSAGE_BYTES, socket.MSG_DONTWAIT))
+    handle.far.send(marshal.dumps(("ended", task[:3], tuple(Outcome(b"")), None, 0.0, 0.002, False, False)))
+
+
+def busy_worker(agent: Agent) -> WorkerHandle:
+    """Returns a worker that has ended task 1.0, and was handed tasks 1.1 to 1.20."""
+    agent.assign(FUNCTION, (1, 0, 1))
+    (handle,) = agent.runner.workers.values()
+    agent.core.executors.resize(1)
+    handle.ready = True
+    answer_next(handle)
+    agent.runner.read_answers(handle)
+    agent(WorkerReady(handle.number))
+    agent.assign(FUNCTION, *((1, index, 1) for index in range(1, 21)))
+    assert len(handle.sent) == 20
+    return handle
+
+
+async def test_the_answers_of_a_worker_with_more_to_do_are_read_together(agent: Agent) -> None:
+    """Each reading costs the masters a commit."""
+    handle = busy_worker(agent)
+
+    answer_next(handle)
+    agent.runner._readable(handle)
+    assert not agent.events
+    for _ in range(4):
+        answer_next(handle)
+
+    (ended,) = await wait_until(lambda: agent.events, "answer")
+    assert [report.task for report in ended.reports] == [1, 2, 3, 4, 5]
+
+
+async def test_the_last_answer_of_a_worker_is_read_at_once(agent: Agent) -> None:
+    handle = busy_worker(agent)
+    for _ in range(19):
+        answer_next(handle)
+    agent.runner.read_answers(handle)
+    agent.events.clear()
+
+    answer_next(handle)
+    agent.runner._readable(handle)
+
+    assert [report.task for ended in agent.events for report in ended.reports] == [20]
+
+
+async def test_a_task_whose_answer_was_put_off_has_succeeded_although_the_agent_stops(agent: Agent) -> None:
+    handle = busy_worker(agent)
+    answer_next(handle)
+    answer_next(handle)
+    agent.runner._readable(handle)
+
+    agent(Stopping())
+
+    outcomes = [agent.core.pending[1, index, 1].outcome for index in range(1, 21)]
+    assert outcomes == ["succeeded"] * 2 + ["moved"] * 18
 
 
 async def test_a_task_whose_argument_cannot_be_written_fails_and_the_agent_goes_on(
