@@ -66,6 +66,8 @@ Assignment = AssignTasks | AssignGang
 
 #: Work that may wait on a host ahead of its slots, in seconds a slot; and the longest mean of a short task.
 AHEAD_S = 0.25
+#: A host's queue is filled up only when it has shrunk to this part. Otherwise each report would cost a second commit.
+REFILL_AT = 2 / 3
 #: With more measured jobs than this, `_last_short` would cost more than it saves, and is skipped.
 _MANY = 500
 
@@ -691,7 +693,8 @@ class _Round:
         if candidate.short_slots < 0:
             candidate.short_slots = self._short_slots(candidate)
         work_s = AHEAD_S * candidate.short_slots
-        return candidate.ahead if mean_s * candidate.ahead <= work_s else int(work_s / mean_s)
+        depth = candidate.ahead if mean_s * candidate.ahead <= work_s else int(work_s / mean_s)
+        return depth if candidate.was - candidate.slots <= REFILL_AT * depth else 0
 
     def _short_slots(self, candidate: HostCandidate) -> float:
         """Returns how many of the host's slots are not held by tasks that are long or of unknown length."""

@@ -219,14 +219,16 @@ class TestAhead:
         assert len(bench.dispatch({1: 0.001}, ahead=0)) == 2
 
     def test_what_waits_already_counts(self, bench):
-        """The bound is of all that is there, not of one round."""
+        """The bound is of all that is there, not of one round. A queue is filled up once a third of it is gone."""
         bench.host(slots=1)
         bench.submit(99)
 
         assert len(bench.dispatch({1: 0.01}, ahead=5)) == 6
         assert bench.dispatch({1: 0.01}, ahead=5) == []
         bench.finish((1, 0, 1))
-        assert len(bench.dispatch({1: 0.01}, ahead=5)) == 1
+        assert bench.dispatch({1: 0.01}, ahead=5) == []
+        bench.finish((1, 1, 1))
+        assert len(bench.dispatch({1: 0.01}, ahead=5)) == 2
 
     def test_free_slots_everywhere_first(self, bench):
         """Two commands for a host then, each with its reason."""
