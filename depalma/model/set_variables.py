@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from fnmatch import fnmatchcase
+from functools import lru_cache
 from urllib.parse import quote, unquote
 
 RECORD = "DEPALMA_SET_FOR_"
@@ -34,6 +35,7 @@ def record_of(variables: Mapping[str, str], submitted: Mapping[str, str]) -> str
     return " ".join(sorted(words))
 
 
+@lru_cache(maxsize=64)  # Each call of a loop is a job, and all have the same values.
 def quoted(value: str) -> str:
     """Returns a value or an entry as a record has it."""
     return quote(value, safe="/:,=", errors="surrogateescape")
