@@ -40,8 +40,8 @@ def commit(of: str) -> list[Hop]:
 
 HOPS = [
     Hop("client", ">client.single_calls:SingleCalls.submit", "pickles the function, makes the job"),
-    Hop("client", ">client.http.connections:HttpConnection.ask", "encodes it"),
-    Hop("leader", ">api.connection:HttpServerConnection.data_received", "wakes with the message"),
+    Hop("client", ">client.http.connections:HttpConnection.request", "encodes it"),
+    Hop("leader", ">http_server:HttpServerConnection.data_received", "wakes with the message"),
     Hop("leader", ">master:Master.execute", "decodes and checks the job"),
     Hop("leader", ">consensus.core:Core.propose", "chooses the host"),
     *commit("submission and assignment"),
