@@ -2,16 +2,14 @@
 
 A ranking may be longer than one page, and running tasks keep reporting values while the pages are read. Paging through
 the master's order by value would then skip or repeat tasks that move between pages. So only a ranking that fits one
-page is taken as the master sorts it. A longer one is read by index, which is stable, and sorted here by the masters'
-own rule (`model/ranking.py`).
+page is taken as the master sorts it. A longer one is read by index, each page from where the last has ended, and sorted
+here by the masters' own rule (`model/ranking.py`).
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
-
-from msgspec.structs import replace
 
 from depalma.client.api_call import ApiCall
 from depalma.client.decoding import decoded
@@ -24,7 +22,6 @@ from depalma.model.ranking import (
     RANKING_WAIT_S,
     RankedTask,
     RankedTasks,
-    caveat_of,
     standing,
 )
 
@@ -36,6 +33,7 @@ _FIRST_COLUMNS = ("task", "job", "index", "name", "state", "caveat")
 _LAST_COLUMNS = ("host", "run_s")
 #: Masters and proxies refuse a request line of 8 KiB.
 _MAX_IDS_CHARACTERS = 3_500
+_FEW_ROWS = 200
 
 
 def fetch_ranking(jobs: Iterable[int], sort: str, limit: int | None, *, with_all: bool = True) -> ApiCall[RankedTasks]:
@@ -45,31 +43,23 @@ def fetch_ranking(jobs: Iterable[int], sort: str, limit: int | None, *, with_all
         advice = "give ranges, or rank whole jobs with: depalmactl jobs --sort NAME"
         raise Rejected(f"these are too many separate jobs for one comparison; {advice}", code="too_large")
 
-    def page(order: str, offset: int, rows: int = MAX_RANKED_ROWS) -> ApiCall[RankedTasks]:
-        query = {"jobs": ids, "all": int(with_all), "sort": order or None, "offset": offset, "limit": rows}
-        if order != sort:
-            query["also"] = sort.removeprefix("-")
+    def page(rows: int, start: str | None = None) -> ApiCall[RankedTasks]:
+        query = {"jobs": ids, "all": int(with_all), "sort": sort or None, "limit": rows, "from": start}
         return decoded((yield from job_reports.ranking_page(query, extra_time_s=RANKING_WAIT_S)), RankedTasks)
 
-    first = yield from page(sort, 0, min(limit or MAX_RANKED_ROWS, MAX_RANKED_ROWS))
+    # Only this first answer looks at all tasks, and so has all names. Its rows are wasted unless they are all of them.
+    first = yield from page(limit if limit and limit <= MAX_RANKED_ROWS else min(_FEW_ROWS, MAX_RANKED_ROWS))
     if len(first.tasks) in (first.total, limit):
         return first
-    # Running tasks would move between the pages of an order by value. So all are read by index, and sorted here.
-    pages = [(yield from page("", 0)) if sort else first]
-    while pages[-1].tasks and (offset := pages[-1].offset + len(pages[-1].tasks)) < pages[-1].total:
-        pages.append((yield from page("", offset)))
-    tasks = list({task.task: task for each in pages for task in each.tasks}.values())
-    notes = next((each.notes for each in pages if each.notes), [])
-    return RankedTasks(pages[-1].names, len(tasks), 0, _sorted(tasks, sort)[:limit], notes)
-
-
-def _sorted(tasks: list[RankedTask], sort: str) -> list[RankedTask]:
-    """Sorts tasks, which are given by index, as a master would, and sets the `caveat` of each for that order."""
-    if sort in ("", BY_INDEX):
-        return tasks
-    name, descending = sort.removeprefix("-") or BY_INDEX, sort.startswith("-")
-    tasks.sort(key=lambda task: standing(task.index, task.state, task.progress.values, name, descending=descending))
-    return [replace(task, caveat=caveat_of(task.state, task.progress.values, name)) for task in tasks]
+    tasks: list[RankedTask] = []
+    notes, start = first.notes, "0.0"
+    while (some := (yield from page(MAX_RANKED_ROWS, start))).tasks:
+        tasks += some.tasks
+        notes, start = notes or some.notes, f"{tasks[-1].job}.{tasks[-1].index + 1}"
+    if sort not in ("", BY_INDEX):
+        name, descending = sort.removeprefix("-") or BY_INDEX, sort.startswith("-")
+        tasks.sort(key=lambda task: standing(task.index, task.state, task.progress.values, name, descending=descending))
+    return RankedTasks(first.names, len(tasks), 0, tasks[:limit], notes)
 
 
 def flat_table(tasks: Sequence[RankedTask]) -> dict[str, list[Cell]]:

@@ -48,12 +48,19 @@ class JobResults(Struct, frozen=True, array_like=True, gc=False):
         """Returns a specification that has only the command, which names the parameters. Errors: DAMAGE."""
         return command_of_results(_unpacked(self.packed_command))
 
-    def tasks(self) -> Iterator[list[TaskResult]]:
-        """Yields all tasks by index, in batches of one step. Errors: DAMAGE."""
-        return map(_tasks.decode, map(_unpacked, self.packed_tasks))
+    def tasks(self, skipped: int = 0) -> Iterator[list[TaskResult]]:
+        """Yields the tasks after the `skipped` first ones, in steps, each a batch or nothing. Errors: DAMAGE."""
+        for batch in map(_unpacked, self.packed_tasks):
+            if skipped and skipped >= (count := len(_undecoded_tasks.decode(batch))):
+                skipped -= count
+                yield []
+            else:
+                yield _tasks.decode(batch)[skipped:]
+                skipped = 0
 
 
 _tasks = msgspec.msgpack.Decoder(list[TaskResult])
+_undecoded_tasks = msgspec.msgpack.Decoder(list[msgspec.Raw])
 _results = msgspec.msgpack.Decoder(JobResults)
 
 

@@ -41,8 +41,12 @@ class PackedValues(Struct, frozen=True, gc=False):
         force_setattr(self, "names", intern(self.names))
 
     def __iter__(self) -> Iterator[tuple[str, float | None]]:
-        last = zip(self.name_list(), _DOUBLE.iter_unpack(self.numbers), strict=False)
-        return ((name, _finite(number)) for name, (number,) in last if number != _ABSENT)
+        names = self.name_list()
+        numbers = struct.unpack_from(f"<{min(len(names), len(self.numbers) // _DOUBLE.size)}d", self.numbers)
+        last = zip(names, numbers, strict=False)
+        if isfinite(sum(numbers)):  # Then each of them is, and none needs a look of its own.
+            return last
+        return ((name, _finite(number)) for name, number in last if number != _ABSENT)
 
     def name_list(self) -> list[str]:
         """Returns the names in the order of their first reports."""

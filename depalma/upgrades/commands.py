@@ -136,6 +136,8 @@ def with_columns_in(spec: JobSpec, argument: str) -> JobSpec:
     """
     if spec.columns is None or not spec.columns.in_rows or spec.columns.names:
         return spec
+    if "_name=" not in argument and argument.count("=") <= spec.columns.count:  # Such a row can add nothing.
+        return spec
     entries, command = entries_in(argument), " ".join([spec.line, *spec.argv])
     names = [entries.get(f"{column}_name", "") for column in entries if column[1:].isdecimal()]
     usable = tuple("" if f"{{{name}}}" in command else name for name in names) if any(names) else ()

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from depalma.model.jobs import Columns, JobSpec
 from depalma.model.map_rows import Row, argument_of
+from depalma.model.task_parameters import parameters_and_name
 from depalma.model.typed_commands import argv_of
 
 
@@ -26,3 +27,7 @@ def map_task(command: str | Sequence[str], row: Row, headings: Sequence[str] = (
 def task_argv(command: str | Sequence[str], *row: str, index: int = 0) -> list[str]:
     """Returns what the task of a map with these values runs."""
     return argv_of(*map_task(command, row), index)
+
+
+def parameters_of(spec: JobSpec, argument: str) -> dict[str, str]:
+    return parameters_and_name(spec, argument)[0]

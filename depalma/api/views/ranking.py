@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from bisect import bisect_left
 from collections.abc import AsyncIterator, Iterator, Sequence
 from math import inf
 from typing import NamedTuple
@@ -21,11 +22,12 @@ from depalma.event_loop import Slices, in_slices
 from depalma.jobarchive.archive import ArchivePaused
 from depalma.jobarchive.arguments import ArgumentReader
 from depalma.jobarchive.results import DAMAGE, JobResults
+from depalma.model import JobSpec
 from depalma.model.id_lists import MAX_RANGE
 from depalma.model.progress import AXES, Progress
 from depalma.model.ranking import BY_INDEX, MAX_RANKED_ROWS, RankedTask, RankedTasks, caveat_of, standing
 from depalma.model.reported_values import MAX_NAMES, LastValues, PackedValues, names_in, picked, plain_name
-from depalma.model.task_parameters import named_argument, parameters_of
+from depalma.model.task_parameters import parameters_and_name
 from depalma.state.jobs import Job
 from depalma.state.queries.progress import fraction_of, has_stored_values, last_values, task_progress
 from depalma.state.queries.task_results import TaskResult, task_results
@@ -56,17 +58,29 @@ class Ranking:
     `with_all` includes tasks that have reported nothing. With `one_per_job` only the best task of each job counts, and
     jobs that are gone or that the caller may not read are left out instead of refused. Each row has the value that is
     sorted by among its values, even if that is one like `min:loss`.
+
+    With a `start`, which is a job and an index, the page has the tasks from there on by job and index, whatever `sort`
+    is. Reading then ends when the page is full, so `total` and `names` cover only the tasks that were read.
     """
 
-    def __init__(self, api: Api, sort: str, page: slice, *, with_all: bool = False, one_per_job: bool = False) -> None:
+    def __init__(
+        self,
+        api: Api,
+        sort: str,
+        page: slice,
+        *,
+        with_all: bool = False,
+        one_per_job: bool = False,
+        start: tuple[int, int] | None = None,
+    ) -> None:
         self.name = sort.removeprefix("-") or BY_INDEX
         self.wanted_names = (self.name, plain_name(self.name))
         self.names: dict[str, None] = {}  #: the names of the values that the tasks have reported
         self.total = 0
         self.notes: list[str] = []
         self._api = api
-        self._is_sorted, self._descending = sort not in ("", BY_INDEX), sort.startswith("-")
-        self._page = page
+        self._is_sorted, self._descending = not start and sort not in ("", BY_INDEX), sort.startswith("-")
+        self._page, self._start = page, start
         self._with_all, self._one_per_job = with_all, one_per_job
         self._read_in_step = 0
         self._noted_names = ""  #: those of the last task, which most others share
@@ -75,22 +89,38 @@ class Ranking:
 
     async def read(self, jobs: Sequence[int]) -> None:
         """Ranks the tasks of these jobs, in slices. Errors: Problem unknown_job, job_gone, not_authorised."""
-        async for sources in _sources(self._api, jobs):
+        async for sources in _sources(self._api, jobs[bisect_left(jobs, self._start[0]) :] if self._start else jobs):
             await in_slices(self._add_jobs(sources))
+            if self._has_read_enough():
+                return
+
+    def _has_read_enough(self) -> bool:
+        """Returns whether a page with a `start` is full."""
+        rows = self.total - self._page.start
+        return self._start is not None and (self.total >= self._page.stop or rows * len(self.names) >= _MOST_VALUES)
+
+    def _skipped(self, job: int, first: int) -> int:
+        """Returns how many tasks of a job lie before the `start`. `first` is the index of its first task."""
+        return max(0, self._start[1] - first) if self._start and self._start[0] == job else 0
 
     def _add_jobs(self, sources: dict[int, Job | JobResults | None]) -> Steps[None]:
         """Ranks the tasks of a batch of live or archived jobs. None stands for a job that was not found."""
         api, caller = self._api, self._api.caller
         for job, source in sources.items():
+            if self._has_read_enough():
+                return
             if isinstance(source, Job) and caller.may_read(source):
-                if self._with_all and not self._is_sorted:
+                if self._with_all and not (self._is_sorted or self._start):
                     yield from self._add_part_on_page(source)
                 elif self._with_all or job in api.state.samples or has_stored_values(source):
-                    yield from self._add_tasks(job, source, source.first, task_results(source, api.state))
+                    skipped = self._skipped(job, source.first)
+                    results = task_results(source, api.state, slice(skipped, None))
+                    yield from self._add_tasks(job, source, source.first + skipped, results)
             elif isinstance(source, JobResults) and caller.is_reader(source.user, source.submitted_by, source.readers):
                 try:
                     if self._with_all or source.has_values:
-                        yield from self._add_tasks(job, source, source.first_index, source.tasks())
+                        skipped = self._skipped(job, source.first_index)
+                        yield from self._add_tasks(job, source, source.first_index + skipped, source.tasks(skipped))
                 except DAMAGE as error:
                     raise ForgottenJob(job, f"its record on {api.services.master_id} is damaged ({error})") from None
             elif not self._one_per_job:
@@ -124,14 +154,16 @@ class Ranking:
                 if not (result.values or self._with_all):
                     continue
                 self._note_names(result.values)
-                values = picked(result.values, name)
+                values = picked(result.values, name) if self._is_sorted or self._one_per_job else {}
                 place = standing(index, result.state, values, name, descending=descending)
                 if not self._one_per_job:
                     self._offer(place, job, index, result, source)
                 elif name in values and (best is None or place < best[0]):
                     best = place, job, index, result, source
+            if self._has_read_enough():
+                return
             first += len(batch)
-            self._read_in_step += len(batch) * (1 + len(self.names) // 50)
+            self._read_in_step += (len(batch) or _TASKS_IN_STEP) * (1 + len(self.names) // 50)
             if self._read_in_step >= _TASKS_IN_STEP:
                 self._read_in_step = 0
                 yield
@@ -175,13 +207,14 @@ class Ranking:
         listed = f"a reported name ({', '.join(names[:_NAMES_IN_ERROR]) or 'there is none'}{more})"
         return f"{listed}, which may follow min: or max:; with a minus before it for descending order"
 
-    async def rows(self, also: str = "", most_values: float = inf) -> list[RankedTask]:
+    async def rows(self, most_values: float = inf) -> list[RankedTask]:
         """Returns the page, with arguments and parameters. Adds to `notes` if some of those are unknown.
 
-        The rows have the value `also`, such as `min:loss`, too. They end once they have `most_values` values.
+        The rows end once they have `most_values` values.
         """
         reader, slices, rows, unknown = ArgumentReader(self._api.services.blobs, _PATIENCE_S), Slices(), [], []
         cut: list[str] = []
+        specs: dict[int, JobSpec] = {}
         for entry in sorted(self._entries)[self._page] if self._is_sorted else self._entries:
             argument = entry.result.argument
             if argument is None and isinstance(entry.source, Job):
@@ -190,7 +223,9 @@ class Ranking:
                 unknown.append(f"{entry.job}.{entry.task}")
             elif argument.endswith("…"):
                 cut.append(f"{entry.job}.{entry.task}")
-            rows.append(self._row(entry, argument, also))
+            if entry.job not in specs:
+                specs[entry.job] = entry.source.spec if isinstance(entry.source, Job) else entry.source.command()
+            rows.append(self._row(entry, specs[entry.job], argument))
             if (most_values := most_values - len(rows[-1].progress.values)) <= 0:
                 break
             await slices.pause_if_due()
@@ -200,24 +235,23 @@ class Ranking:
             self.notes.append(f"long arguments are cut, so parameters may be missing, such as those of task {cut[0]}")
         return rows
 
-    def _row(self, entry: _Entry, argument: str | None, also: str) -> RankedTask:
+    def _row(self, entry: _Entry, spec: JobSpec, argument: str | None) -> RankedTask:
         """Returns the row of a ranked task, with the parameters that are parsed from its `argument`."""
         _, job, index, result, source = entry
         ends_at = None
-        if isinstance(source, Job):
-            name, spec = source.spec.name, source.spec
-            if index in source.running and (live := task_progress(self._api.state, source, index)):
-                ends_at = live.ends_at
-        else:
-            name, spec = source.name, source.command()
-        spec = with_columns_in(spec, argument or "")
-        parameters = parameters_of(spec, argument or "")
-        argument = argument and named_argument(spec, argument)
+        if (
+            isinstance(source, Job)
+            and index in source.running
+            and (live := task_progress(self._api.state, source, index))
+        ):
+            ends_at = live.ends_at
+        parameters, named = parameters_and_name(with_columns_in(spec, argument or ""), argument or "")
+        argument = argument and named
         if argument == "" and result.array_index is not None:
             argument = f"index {result.array_index}"
             parameters = {"array_index": str(result.array_index), **parameters}
         is_done = result.values and result.state == "succeeded"
-        values = dict(result.values) | picked(result.values, self.name) | picked(result.values, also)
+        values = dict(result.values) | picked(result.values, self.name)
         return RankedTask(
             task=f"{job}.{index}",
             index=index,
@@ -230,7 +264,7 @@ class Ranking:
             finished_at=result.finished_at,
             array_index=result.array_index,
             job=job,
-            name=name,
+            name=spec.name if isinstance(source, Job) else source.name,
             archived=isinstance(source, JobResults),
             parameters=parameters,
             caveat=caveat_of(result.state, values, self.name),
@@ -278,16 +312,25 @@ def _job_ids(text: str) -> list[int]:
     return sorted(set(ids))
 
 
+def _start_of(request: web.Request) -> tuple[int, int] | None:
+    """Returns the job and the index of `from=42.7`, if that is given. Errors: Problem bad_field."""
+    if (text := request.query.get("from")) is None:
+        return None
+    if not (match := re.fullmatch(r"([0-9]{1,18})\.([0-9]{1,18})", text)):
+        raise bad_field("from", text, "a task such as 42.7")
+    return int(match[1]), int(match[2])
+
+
 async def ranked_page(
     api: Api, request: web.Request, jobs: Sequence[int], page: slice, most_values: float = inf
 ) -> RankedTasks:
-    """Returns the page for the `sort` and `all` of a request. Errors: those of `Ranking.read`, Problem bad_field."""
-    sort = text_of(request.query, "sort", is_name=False)
-    ranking = Ranking(api, sort, page, with_all=query_flag(request, "all"))
+    """Returns the page for a request's `sort`, `all` and `from`. Errors: those of `Ranking.read`, bad_field."""
+    sort, start = text_of(request.query, "sort", is_name=False), _start_of(request)
+    ranking = Ranking(api, sort, page, with_all=query_flag(request, "all"), start=start)
     await ranking.read(jobs)
-    if ranking.names and ranking.name != BY_INDEX and not ranking.names.keys() & ranking.wanted_names:
+    if not start and ranking.names and ranking.name != BY_INDEX and not ranking.names.keys() & ranking.wanted_names:
         raise bad_field("sort", sort, f"{BY_INDEX}, or {ranking.choices()}")
-    rows = await ranking.rows(text_of(request.query, "also", is_name=False), most_values)
+    rows = await ranking.rows(most_values)
     return RankedTasks(list(ranking.names), ranking.total, page.start, rows, ranking.notes)
 
 
@@ -301,5 +344,5 @@ async def rank(api: Api, request: web.Request) -> web.StreamResponse:
 
 ROUTES = (
     Route("GET", "/v1/ranking", Permission.OUTPUT, rank, Mode.READ, "Rank the tasks of jobs by a reported value",
-          query=PAGE_QUERY | {"jobs", "sort", "all", "also"}, returns=RankedTasks),
+          query=PAGE_QUERY | {"jobs", "sort", "all", "from"}, returns=RankedTasks),
 )  # fmt: skip

@@ -31,7 +31,7 @@ FREE_TEXT = frozenset({"tag", "name", "user", "by", "host", "group", "hosts", "p
 FREE_TEXT_AT = {
     "/v1/jobs/{job}/progress": {"sort"},
     "/v1/jobs/{job}/why": {"gpu_model"},
-    "/v1/ranking": {"sort", "also"},
+    "/v1/ranking": {"sort"},
     "/v1/gpus": {"model"},
     "/v1/ps": {"job"},
     "/v1/tasks/{task}/live-files": {"path"},

@@ -24,7 +24,7 @@ from depalma.model import Payload
 from depalma.model.progress import AttemptCurves
 from depalma.model.ranking import RankedTasks
 from depalma.model.reported_values import packed_values
-from depalma.state.steps import at_once
+from depalma.state.steps import BATCH, at_once
 from tests.support.maps import map_task
 from tests.support.seeds import SEED
 from tests.unit.api.conftest import Bench
@@ -91,6 +91,21 @@ async def test_any_page_is_that_of_a_plain_sort(bench: Bench) -> None:
         expected = sorted(losses, key=lambda task, sign=sign: sign * losses[task])
         for offset in (0, 1_290, 2_390, 2_500, rng.randrange(2_400)):
             assert await ranked(bench, f"jobs=1-4&all=1&sort={sort}&offset={offset}") == expected[offset : offset + 50]
+
+
+@pytest.mark.parametrize("with_all", [0, 1])
+async def test_a_page_from_a_task_on_reads_only_about_its_own_tasks(bench: Bench, with_all: int) -> None:
+    tasks: list[str] = []
+    for count in (2_500, 1, 2_500):
+        job = sweep(bench, [("succeeded", {"loss": -1.0 * index} if index % 7 else {}) for index in range(count)])
+        tasks += [f"{job}.{index}" for index in range(count) if with_all or index % 7]
+    await forget(bench, 1)
+    for start in ("0.0", "1.999", "1.1000", "1.2490", "1.2500", "3.1234", "3.2499", "3.2500", "4.0"):
+        page = await bench.get(f"/v1/ranking?jobs=1-3&all={with_all}&sort=loss&from={start}")
+        following = [task for task in tasks if [*map(int, task.split("."))] >= [*map(int, start.split("."))]]
+        assert [row["task"] for row in page["tasks"]] == following[:50]
+        assert page["total"] <= 50 + BATCH
+    await bench.get("/v1/ranking?jobs=1&from=1", 400)
 
 
 async def test_jobs_are_sorted_by_their_best_task(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -236,5 +251,5 @@ async def test_the_best_value_ranks_live_and_archived_tasks_and_is_unknown_for_t
         if job in bench.master.state.jobs:
             await forget(bench, job)
     monkeypatch.setattr(ranking, "_MOST_VALUES", 4)
-    rows = await ranked(bench, "jobs=2&also=max:loss", "progress")
+    rows = await ranked(bench, "jobs=2&from=2.0&sort=max:loss", "progress")
     assert [row["values"]["max:loss"] for row in rows] == [0.9, 0.7], "a page of many values ends early"

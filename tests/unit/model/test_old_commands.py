@@ -9,9 +9,9 @@ import pytest
 
 from depalma import items
 from depalma.model import JobSpec, Payload
-from depalma.model.task_parameters import parameters_of
 from depalma.model.typed_commands import SCRIPT_START, argv_of, command_line
 from depalma.upgrades.commands import command_of_results, upgraded_changes, upgraded_command, with_columns_in
+from tests.support.maps import parameters_of
 
 ROW = "_1='a b.c' _2=d _1_noext='a b' _seq=1"
 IN_BLOB = Payload(digest="0" * 64)
