@@ -21,6 +21,7 @@ from depalma.client.api_call import ApiCall
 from depalma.client.routes import job_output
 from depalma.client.routes import jobs as job_routes
 from depalma.errors import Rejected
+from depalma.model import output_lines
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import AttemptViewJson, OutputWindowJson, TaskViewJson
@@ -157,28 +158,56 @@ class AttemptOutput:
 
     def tail(self, count: int, search: Search | None = None) -> ApiCall[list[Line]]:
         """Returns the last lines, or the last ones that match. Later reads start at the first returned line."""
-        last, end = yield from self._last_lines(0 if search else count)
-        lines = deque(() if search else last, maxlen=count)
-        while search and not self._is_at_end:
-            lines.extend((yield from self.find(search)))
-        self._offset, self._is_at_end = lines[0].offset if lines else end, False
-        return list(lines)
+        window = yield from self._window(_WINDOW_BYTES)
+        lines = yield from (self._last_matches(count, search, window) if search else self._last_lines(count, window))
+        if count and (gap_at := window.get("gap_at")) is not None:  # A gap before the wanted lines does not matter.
+            self.gap = window["note"] if len(lines) < count or gap_at >= lines[0].offset else ""
+        self._offset, self._is_at_end = lines[0].offset if lines else window["end"], False
+        return lines
 
-    def _last_lines(self, count: int) -> ApiCall[tuple[list[Line], int]]:
-        """Reads backwards until it has `count` lines or the whole stream. Returns the lines and the end's offset."""
-        limit_bytes = _WINDOW_BYTES
-        window = yield from self._window(limit_bytes)
-        lines, end = window["lines"], window["end"]
+    def _last_lines(self, count: int, window: OutputWindowJson) -> ApiCall[list[Line]]:
+        """Reads backwards from the last `window` until it has `count` lines or the whole stream."""
+        limit_bytes, lines = _WINDOW_BYTES, window["lines"][::-1]
         while len(lines) < count and window["offset"] > window["first"]:
             limit_bytes = min(2 * limit_bytes, _MOST_BYTES)
             window = yield from self._window(limit_bytes, before=window["offset"])
-            lines[:0] = window["lines"]
-        wanted = [Line(*line) for line in lines[max(0, len(lines) - count) :]]
-        # A gap before the wanted lines does not matter.
-        gap_at = window.get("gap_at")
-        if count and gap_at is not None and (len(wanted) < count or gap_at >= wanted[0].offset):
-            self.gap = window["note"]
-        return wanted, end
+            lines += reversed(window["lines"])
+        return list(map(Line._make, reversed(lines[:count])))
+
+    def _last_matches(self, count: int, search: Search, window: OutputWindowJson) -> ApiCall[list[Line]]:
+        """Searches ever longer ends of the stream, so that the matches long before the wanted ones are never sent."""
+        lines: deque[Line] = deque(maxlen=count)
+        start, span_bytes = window["end"], _WINDOW_BYTES
+        while len(lines) < count and start > window["first"]:
+            start, span_bytes = max(0, window["end"] - span_bytes), 4 * span_bytes
+            self._offset, self._is_at_end = start, False
+            lines.clear()
+            while found := (yield from self.find(search)):
+                # What is found at the very start may be the rest of a line.
+                lines.extend(line for line in found if not start or line.offset > start)
+        return list(lines)
+
+
+class WholeOutput(AttemptOutput):
+    """The output of an ended attempt that is here already, so that reading it takes no request."""
+
+    def __init__(self, task: str, stream: str, attempt: int, data: bytes) -> None:
+        super().__init__(task, stream, attempt)
+        self._data = data
+
+    def _piece(self, wait_s: float) -> ApiCall[bytes]:
+        yield from ()
+        self._is_at_end = True
+        return self._data
+
+    def find(self, search: Search) -> ApiCall[list[Line]]:
+        data = yield from self.read()
+        wanted = search.text.encode(errors="replace"), search.match_case, len(data)
+        return list(map(Line._make, output_lines.search(data, 0, wanted, last=True)[0])) if data else []
+
+    def tail(self, count: int, search: Search | None = None) -> ApiCall[list[Line]]:
+        lines = (yield from self.find(search)) if search else output_lines.numbered(self._data, 0)
+        return list(map(Line._make, lines[max(0, len(lines) - count) :]))
 
 
 class OutputFollower:

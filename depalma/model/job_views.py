@@ -14,6 +14,8 @@ from depalma.model.views import JobView, Outage
 
 #: A line of output: the offset of its first byte, and its text without the line feed.
 Line = tuple[int, str]
+#: Most tasks whose contents one request asks for.
+MAX_CONTENTS = 250
 
 
 class JobsFound(Struct, frozen=True):
@@ -166,6 +168,20 @@ class OutputHits(Struct, frozen=True):
     next: int | None  #: the offset at which to go on; None = all was searched
     size_bytes: int
     note: str = ""
+
+
+class TaskContents(Struct, frozen=True, omit_defaults=True):
+    """What the last attempt of an ended task has returned or printed. Each part is whole, or left out."""
+
+    index: int
+    attempt: int
+    result: bytes | None = None
+    stdout: bytes | None = None
+    stderr: bytes | None = None
+
+
+class JobContents(Struct, frozen=True):
+    tasks: list[TaskContents]
 
 
 class HostObstacle(Struct, frozen=True):

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from depalma.client.http.transport import BYTES, Request, Response, with_query
 from depalma.client.routes.jobs import task_path
-from depalma.client.routes.plain import get
+from depalma.client.routes.plain import get, get_unless_refused
 
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
-    from depalma.client.routes.json_types import OutputHitsJson, OutputWindowJson
+    from depalma.client.routes.json_types import JobContentsJson, OutputHitsJson, OutputWindowJson
 
 _MOST_HITS = 1000
 _CODE_DOWNLOAD_S = 120.0
@@ -50,6 +51,11 @@ def search(
     """Returns the next lines of a task's output that contain a text. `next` is the offset at which to go on."""
     query = {"attempt": attempt, "stream": stream, "q": text, "case": match_case, "offset": offset, "limit": _MOST_HITS}
     return get(f"{task_path(task)}/output/search", query)
+
+
+def contents_unless_refused(job_id: int, indices: Iterable[int], of: str) -> ApiCall[JobContentsJson | None]:
+    """Returns the `result` or the `output` of those among some ended tasks that have short ones."""
+    return get_unless_refused(f"/v1/jobs/{job_id}/contents", {"tasks": ",".join(map(str, indices)), "of": of})
 
 
 def code_archive(job_id: int) -> ApiCall[bytes]:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import batched
 from typing import TYPE_CHECKING
 
 import click
@@ -12,7 +13,7 @@ import click
 from depalma.client.api_call import ApiCall
 from depalma.client.routes import job_output
 from depalma.client.routes import jobs as job_routes
-from depalma.client.task_output import BOTH, INCOMPLETE, AttemptOutput, Line, Search
+from depalma.client.task_output import BOTH, INCOMPLETE, AttemptOutput, Line, Search, WholeOutput
 from depalma.ctl import ids
 from depalma.ctl.command import command
 from depalma.ctl.failures import Failure
@@ -22,11 +23,14 @@ from depalma.ctl.render.job_ending import FINAL
 from depalma.ctl.render.output import Row, is_read_at_terminal, print_document, print_json
 from depalma.ctl.render.text_format import clean, count, listed
 from depalma.ctl.session import CliSession
+from depalma.ctl.task_contents import with_contents
 from depalma.ctl.waiting import say_why_it_waits
 from depalma.errors import Rejected
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import TaskViewJson
+
+_LINES_AT_ONCE = 1_000
 
 
 @command(
@@ -155,15 +159,17 @@ class _JobOutput:
         """Prints the last or the matching lines of each task. Errors: Failure if a search finds nothing."""
         session, documents, with_task = self._session, [], self._has_several_tasks()
         for task, output in self._started_tasks():
-            for line in self._unless_unavailable(task, self._lines(output, last, search)):
+            for lines in self._unless_unavailable(task, self._lines(output, last, search)):
                 self._has_printed = True
-                document = {"task": task, "offset": line.offset, "text": line.text}
+                rows = ({"task": task, "offset": line.offset, "text": line.text} for line in lines)
                 if session.output == "jsonl":
-                    print_json(document)
+                    for row in rows:
+                        print_json(row)
                 elif session.structured:
-                    documents.append(document)
+                    documents.extend(rows)
                 else:
-                    click.echo(f"{task}: {line.text}" if with_task else line.text)
+                    prefix = f"{task}: " if with_task else ""
+                    click.echo("\n".join([prefix + line.text for line in lines]))
         if session.output in ("json", "yaml"):
             print_document(session, documents)
         if search and not (self._has_printed or self._gaps):
@@ -202,9 +208,14 @@ class _JobOutput:
 
     def _started_tasks(self) -> Iterator[tuple[str, AttemptOutput]]:
         """Yields the id and the output of each task that has started, and notes the others for `report_missing`."""
-        for task in ids.tasks(self._session, self._job, self._index):
+        tasks, stream = ids.tasks(self._session, self._job, self._index), self._stream
+        for task, contents in with_contents(self._session, tasks, "output"):
             if task["attempt"]:
-                output = AttemptOutput(task["id"], self._stream, self._attempt or task["attempt"])
+                attempt = self._attempt or task["attempt"]
+                if stream in contents and attempt == task["attempt"]:
+                    output: AttemptOutput = WholeOutput(task["id"], stream, attempt, contents[stream])
+                else:
+                    output = AttemptOutput(task["id"], stream, attempt)
                 yield task["id"], output
                 if output.gap:
                     self._gaps[task["id"]] = output.gap
@@ -220,13 +231,12 @@ class _JobOutput:
             self._session.narrate("\n  ".join(map(clean, lines)))
         self._never_started = True
 
-    def _lines(self, output: AttemptOutput, last: int | None, search: Search | None) -> Iterator[Line]:
-        """Yields the lines of an attempt's output that match `search`, if given, and only the `last`, if given."""
+    def _lines(self, output: AttemptOutput, last: int | None, search: Search | None) -> Iterator[Sequence[Line]]:
+        """Yields in batches the lines of an output that match `search`, if given, and only the `last`, if given."""
         if last is not None:
-            yield from self._session.run(output.tail(last, search))
+            yield from batched(self._session.run(output.tail(last, search)), _LINES_AT_ONCE, strict=False)
         elif search is not None:
-            for lines in _until_empty(self._session, lambda: output.find(search)):
-                yield from lines
+            yield from _until_empty(self._session, lambda: output.find(search))
 
     def _unless_unavailable[T](self, task: str, items: Iterable[T]) -> Iterator[T]:
         """Yields a task's output. In a whole job, output that is gone fails only after the other tasks are printed."""

@@ -25,6 +25,7 @@ from depalma.ctl.render.text_format import clean, count, moment
 from depalma.ctl.render.working_directories import offer_of, tell_directories
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.job_options import checked_output
+from depalma.ctl.task_contents import with_contents
 from depalma.errors import Rejected
 
 if TYPE_CHECKING:
@@ -120,8 +121,8 @@ def result(
     sys.path.insert(0, os.getcwd())
     values = []
     bad = 0
-    for task in ids.tasks(session, number, index):
-        value = _entry(session, task)
+    for task, contents in with_contents(session, ids.tasks(session, number, index), "result"):
+        value = _entry(session, task, contents.get("result"))
         bad += value["state"] != "succeeded" and (index is not None or value["state"] != "pruned")
         if session.output in ("json", "yaml"):
             values.append(value)
@@ -279,11 +280,11 @@ def _fetch(session: CliSession, task: str) -> bytes:
         raise Rejected(f"{error} ({advice})", code=error.code) from error
 
 
-def _entry(session: CliSession, task: TaskViewJson) -> dict[str, Any]:
-    """Returns what `result` prints of a task: its state, and its unpickled value or its error."""
+def _entry(session: CliSession, task: TaskViewJson, data: bytes | None) -> dict[str, Any]:
+    """Returns what `result` prints of a task: its state, and its value or its error. `data` is its result, if here."""
     entry: dict[str, Any] = {"task": task["id"], "state": task["state"]}
     if task["state"] == "succeeded":
-        value = _unpickled(task["id"], _fetch(session, task["id"]))
+        value = _unpickled(task["id"], _fetch(session, task["id"]) if data is None else data)
         entry |= {"value": _jsonable(value), "repr": repr(value)}
     elif task["state"] in FINAL:
         entry["error"] = task["error"] or task["reason"] or task["state"]

@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from itertools import repeat
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -21,6 +22,7 @@ from depalma.ctl.map.printer import Printer
 from depalma.ctl.render.job_ending import FINAL, as_exit_code
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.post_job import post_tasks
+from depalma.ctl.task_contents import with_contents
 from depalma.errors import Rejected
 from depalma.model.wire import RETRIED, FrameReader, ResultsRequest, TaskResult
 
@@ -147,10 +149,11 @@ class Follower:
                 due.append(self._next_in_order)
                 self._next_in_order += 1
         ran = [index for index in due if self._unprinted.pop(index)]
-        for task in self._views(ran if self.printer or self.log else []):
+        views = self._views(ran if self.printer or self.log else [])
+        for task, contents in with_contents(self.session, views, "output") if self.printer else zip(views, repeat({})):
             if task["state"] not in FINAL or (task["state"] == "cancelled" and task["started_at"] is None):
                 continue
-            printed_bytes = self.printer.print_rest(task) if self.printer else 0
+            printed_bytes = self.printer.print_rest(task, contents) if self.printer else 0
             # The log comes last and leaves out what was cut short, so that --resume loses nothing.
             is_whole = task["state"] != "cancelled" and not (self.printer and task["index"] in self.printer.incomplete)
             if self.log and is_whole:

@@ -14,6 +14,7 @@ from depalma.ctl.failures import Failure
 from depalma.ctl.follow_output import follow_attempt
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
+from depalma.ctl.task_contents import Contents
 from depalma.errors import Rejected
 
 if TYPE_CHECKING:
@@ -61,14 +62,14 @@ class Printer:
             if answer.status < 400 and "depalma-note" not in answer.headers:  # `print_rest` reports gaps.
                 copy.write(answer.body)
 
-    def print_rest(self, task: TaskViewJson) -> int:
+    def print_rest(self, task: TaskViewJson, contents: Contents) -> int:
         """Prints what is left of a task that has ended; returns the bytes of its stdout."""
         copies = self._copies(task)
-        self._finish(task)
+        self._finish(task, contents)
         return copies["stdout"].offset
 
-    def _finish(self, task: TaskViewJson, *, counts_gaps: bool = True) -> None:
-        """Prints the rest of the attempt that a task's output was begun with."""
+    def _finish(self, task: TaskViewJson, contents: Contents, *, counts_gaps: bool = True) -> None:
+        """Prints the rest of the attempt that a task's output was begun with. `contents` are of that attempt."""
 
         def missing(text: str) -> None:
             """Tells of output that is lost, and marks the task so that the map fails and the joblog lacks it."""
@@ -78,6 +79,9 @@ class Printer:
 
         attempt, copies = self._begun.pop(task["index"])
         for stream, copy in copies.items():
+            if stream in contents:
+                copy.write(contents[stream][copy.offset :], is_end=True)
+                continue
             try:
                 for chunk in follow_attempt(self._session, task["id"], stream, attempt, missing, copy.offset):
                     copy.write(chunk.data)
@@ -94,7 +98,7 @@ class Printer:
         if index in self._begun and self._begun[index][0] != task["attempt"]:
             # The output of a lost attempt breaks off in any case, and a map must outlive a host.
             lost = [one["number"] for one in task["attempts"] if one["state"] == "lost"]
-            self._finish(task, counts_gaps=self._begun[index][0] not in lost)
+            self._finish(task, {}, counts_gaps=self._begun[index][0] not in lost)
         if index not in self._begun:
             tag = self._tag_of(index).encode("utf-8", "surrogateescape")
             sinks = {"stdout": sys.stdout.buffer, "stderr": sys.stderr.buffer}

@@ -1,0 +1,81 @@
+"""`result`, `logs` and `map --print` need few requests for many tasks, and `logs` reads little of a long output."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
+from depalma import Client, LocalCluster
+from depalma.client.http.transport import Request
+from tests.system.calm import CALM, START_S
+from tests.system.conftest import Ctl
+
+
+@pytest.fixture(scope="module")
+def cluster(start_cluster) -> Iterator[LocalCluster]:
+    made = start_cluster(masters=1, agents=1, slots=2, settings=CALM, start_s=START_S)
+    yield made
+    assert made.stop() == []
+
+
+@contextmanager
+def at_most_requests(client: Client, most: int) -> Iterator[None]:
+    def count() -> int:
+        text = client.request(Request("GET", "/metrics")).body.decode()
+        return sum(map(int, re.findall(r"(?m)^depalma_http_requests_total\S* (\d+)", text)))
+
+    before = count()
+    yield
+    assert 0 < count() - before <= most
+
+
+def test_results_come_together_and_large_or_removed_ones_by_themselves(client: Client, ctl: Ctl) -> None:
+    job = client.map(lambda n: "x" * 9_000 if n == 3 else None if n == 4 else 1 // (n - 5), range(600)).wait(60)
+    expected = [repr("x" * 9_000 if n == 3 else None if n == 4 else 1 // (n - 5)) for n in range(600) if n != 5]
+    with at_most_requests(client, 15):
+        done = ctl("result", str(job.id), code=1)
+    assert done.stdout.splitlines() == expected
+    assert "ZeroDivisionError" in done.stderr
+    with at_most_requests(client, 15):
+        assert ctl("logs", str(job.id)).stdout == ""
+    client.remove_jobs(job)
+    assert "was removed" in ctl("result", str(job.id), code=None).stderr
+
+
+def test_the_output_of_a_job_is_that_of_its_single_tasks(client: Client, ctl: Ctl) -> None:
+    """The tasks print nothing, a little, more than a report holds, more than the masters keep, and to both streams."""
+    lines = ["true", "printf 'a 7\\nb'", "seq 700", "seq 30000", "echo 7 >&2", "echo 17 >&2; echo 7; echo 70 >&2"]
+    job = str(client.command(["sh", "-c", "{}"], arguments=lines).wait(60).id)
+    for options in ((), ("--both",), ("--stderr",), ("-n", "2"), ("--grep", "7"), ("--grep", "7", "-n", "1")):
+        singles = [client.job(job).logs(index, **as_keywords(options)) for index in range(len(lines))]
+        if "-n" in options or "--grep" in options:
+            singles = [re.sub(r"(?m)^(?=.)", f"{job}.{index}: ", text) for index, text in enumerate(singles)]
+        assert ctl("logs", job, *options).stdout == "".join(singles), options
+
+
+def as_keywords(options: tuple[str, ...]) -> dict[str, object]:
+    values = dict(zip(options[::2], options[1::2], strict=False))
+    stream = "both" if {"--both", "--grep"} & set(options) else "stderr" if "--stderr" in options else "stdout"
+    return {"stream": stream, "grep": values.get("--grep"), "tail": int(values["-n"]) if "-n" in values else None}
+
+
+def test_the_last_matches_do_not_cost_the_earlier_ones(client: Client) -> None:
+    job = client.command(["seq", "-f", "step %.0f loss", "300000"]).wait(60)
+    with at_most_requests(client, 10):
+        assert job.logs(0, tail=2, grep="LOSS") == "step 299999 loss\nstep 300000 loss\n"
+    lines = job.logs().splitlines(keepends=True)
+    # Each search begins within a line, whose rest has the text too. The rare text is only in the first lines.
+    for text, count in (("loss", 1_928), ("loss", 10_000), ("000 ", 40), ("step 1 ", 2)):
+        assert job.logs(tail=count, grep=text) == "".join([line for line in lines if text in line][-count:])
+
+
+@pytest.mark.long
+def test_output_that_was_cut_is_reported_also_among_many_tasks(start_cluster, ctl: Ctl) -> None:
+    small = start_cluster(masters=1, agents=1, settings=CALM | {"output_limit_bytes": 1_000}, start_s=START_S)
+    access = {"DEPALMA_MASTERS": ",".join(small.masters), "DEPALMA_TOKEN_FILE": small.token_file}
+    with small:
+        for command in (("map", "--print", "seq {}", ":::", "1", "1000", "2"), ("logs", "1")):
+            assert "bytes in the middle are missing" in ctl(*command, env=access, code=None).stderr
