@@ -37,6 +37,7 @@ from depalma.upgrades.commands import with_columns_in
 #: A page of /v1/ranking ends early when its rows have so many values.
 _MOST_VALUES = 250_000
 _NAMES_IN_ERROR = 30
+_MOST_ENDS = 20
 #: How long one answer waits for arguments that only other masters have.
 _PATIENCE_S = 0.5
 _TASKS_IN_STEP = 200
@@ -271,6 +272,33 @@ class Ranking:
         )
 
 
+class Ends(Ranking):
+    """Finds in one pass, for each of some names, the first task in rising order and the first in falling order.
+
+    A chart of a large sweep draws these tasks, and a ranking for each would read all tasks some thirty times.
+    """
+
+    def __init__(self, api: Api, names: Sequence[str], *, with_all: bool) -> None:
+        # With a start, all tasks are offered one by one, and none is merely counted.
+        super().__init__(api, "", slice(0, 0), with_all=with_all, start=(0, 0))
+        self._end_names = names
+
+    def _has_read_enough(self) -> bool:
+        return False
+
+    def _offer(
+        self, place: tuple[int, float], job: int, index: int, result: TaskResult, source: Job | JobResults
+    ) -> None:
+        self.total += 1
+        values, entries = dict(result.values), self._entries
+        for number, name in enumerate(self._end_names):
+            tier, value = standing(index, result.state, values, name, descending=False)
+            for slot, own in ((2 * number, (tier, value)), (2 * number + 1, (tier, -value))):
+                # Tasks come by job and index, so among equals the first stays, as in a ranking.
+                if self.total == 1 or own < entries[slot].standing:
+                    entries[slot : slot + 1] = [_Entry(own, job, index, result, source)]
+
+
 async def _sources(api: Api, jobs: Sequence[int]) -> AsyncIterator[dict[int, Job | JobResults | None]]:
     """Yields batches of jobs by id: live ones, the results of archived ones, and None for the others.
 
@@ -324,9 +352,15 @@ def _start_of(request: web.Request) -> tuple[int, int] | None:
 async def ranked_page(
     api: Api, request: web.Request, jobs: Sequence[int], page: slice, most_values: float = inf
 ) -> RankedTasks:
-    """Returns the page for a request's `sort`, `all` and `from`. Errors: those of `Ranking.read`, bad_field."""
+    """Returns the page that the query of a request asks for. Errors: those of `Ranking.read`, Problem bad_field."""
     sort, start = text_of(request.query, "sort", is_name=False), _start_of(request)
-    ranking = Ranking(api, sort, page, with_all=query_flag(request, "all"), start=start)
+    with_all = query_flag(request, "all")
+    ranking = Ranking(api, sort, page, with_all=with_all, start=start)
+    if "ends" in request.query:
+        names = request.query["ends"].split("=")  # No name contains this character.
+        if len(names) > _MOST_ENDS:
+            raise bad_field("ends", f"{len(names)} names", f"up to {_MOST_ENDS}, with = between them")
+        ranking = Ends(api, names, with_all=with_all)
     await ranking.read(jobs)
     if not start and ranking.names and ranking.name != BY_INDEX and not ranking.names.keys() & ranking.wanted_names:
         raise bad_field("sort", sort, f"{BY_INDEX}, or {ranking.choices()}")
@@ -344,5 +378,5 @@ async def rank(api: Api, request: web.Request) -> web.StreamResponse:
 
 ROUTES = (
     Route("GET", "/v1/ranking", Permission.OUTPUT, rank, Mode.READ, "Rank the tasks of jobs by a reported value",
-          query=PAGE_QUERY | {"jobs", "sort", "all", "from"}, returns=RankedTasks),
+          query=PAGE_QUERY | {"jobs", "sort", "all", "from", "ends"}, returns=RankedTasks),
 )  # fmt: skip

@@ -108,6 +108,19 @@ async def test_a_page_from_a_task_on_reads_only_about_its_own_tasks(bench: Bench
     await bench.get("/v1/ranking?jobs=1&from=1", 400)
 
 
+async def test_the_ends_of_names_are_the_first_rows_of_their_rankings(bench: Bench) -> None:
+    rng, names = random.Random(SEED), ("index", "loss", "a, b")
+    for _ in range(3):
+        values = [
+            {name: rng.choice([None, 0.0, 1.0, 2.0]) for name in rng.sample(names[1:], size)} for size in (2, 1, 0)
+        ]
+        sweep(bench, [(rng.choice(["succeeded", "failed"]), each) for each in values])
+    await forget(bench, 2)
+    firsts = [await ranked(bench, f"jobs=1-3&all=1&limit=1&sort={sign}{name}") for name in names for sign in ("", "-")]
+    assert await ranked(bench, f"jobs=1-3&all=1&ends={'%3D'.join(names)}") == [task for (task,) in firsts]
+    await bench.get(f"/v1/ranking?jobs=1&ends={'a%3D' * 20}", 400)
+
+
 async def test_jobs_are_sorted_by_their_best_task(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("depalma.jobarchive.matches._JOBS_AT_ONCE", 1)
     for ends in (good(0.2, 0.9), [("failed", {"loss": 0.0})], good(0.5, 0.1), [("succeeded", {})]):

@@ -52,12 +52,12 @@ function useOtherRows(jobs, sort, total, names) {
   const limit = Math.ceil(DRAWN_TASKS / groups.length);
   const first = useAnswers(total > LOOKS ? groups.map((group) => ranking(group, { sort: isTooMany ? sort : null, limit })) : []);
   // The first and the last task of a grid differ in every parameter, so with them each parameter gets its column.
-  const orders = isTooMany ? ["index", ...names].flatMap((name) => [name, `-${name}`]) : [];
-  const ends = useAnswers(orders.map((order) => ranking(jobs, { sort: order, all: 1, limit: 1 })));
+  const endNames = ["index", ...names];
+  const ends = useAnswers(isTooMany ? [ranking(jobs, { ends: endNames.join("="), all: 1 })] : []);
   const answers = [...first, ...ends];
   return {
     rows: answers.flatMap(({ data }) => data?.tasks ?? []),
-    extremes: (name) => [name, `-${name}`].map((order) => ends[orders.indexOf(order)]?.data?.tasks[0]?.task),
+    extremes: (name) => [0, 1].map((end) => ends[0]?.data?.tasks[2 * endNames.indexOf(name) + end]?.task),
     notes: answers.flatMap(({ error }) => error?.message ?? []),
   };
 }
