@@ -86,7 +86,8 @@ def wait_for(
     """Returns the job's view once it is over, or as it is at the deadline (monotonic seconds)."""
     slice_s = SLICE_S if watcher is None else _DRAW_S
     # The first request is no long poll, which would be retried for its whole length even if no master is there.
-    view = session.run(job_routes.job(job))
+    # It still asks as one who waits, which spares the leader a look at all other jobs for this one's `actions`.
+    view = session.run(job_routes.job_when_over(job, 0.0))
     session.be_patient(deadline)
     while True:
         if watcher is not None:

@@ -56,8 +56,8 @@ def wait_and_exit(
     session: CliSession, jobs: Sequence[int], *, limit_s: float | None = None, eta: bool = False
 ) -> NoReturn:
     """Waits for the jobs, prints how they ended, and exits with the code of the first that did not succeed."""
-    codes = [exit_code(session, view) for view in wait_and_print(session, jobs, limit_s=limit_s, eta=eta)]
-    sys.exit(next((code for code in codes if code), 0))
+    views = wait_and_print(session, jobs, limit_s=limit_s, eta=eta)
+    sys.exit(next((exit_code(session, view) for view in views if view["state"] != "succeeded"), 0))
 
 
 def wait_and_print(

@@ -1,4 +1,4 @@
-"""`result`, `logs` and `map --print` need few requests for many tasks, and `logs` reads little of a long output."""
+"""`result`, `logs` and `wait` need few requests for many tasks, many jobs, and the end of a long output."""
 
 from __future__ import annotations
 
@@ -60,6 +60,14 @@ def as_keywords(options: tuple[str, ...]) -> dict[str, object]:
     values = dict(zip(options[::2], options[1::2], strict=False))
     stream = "both" if {"--both", "--grep"} & set(options) else "stderr" if "--stderr" in options else "stdout"
     return {"stream": stream, "grep": values.get("--grep"), "tail": int(values["-n"]) if "-n" in values else None}
+
+
+def test_waiting_for_many_jobs_asks_only_the_first_failure_for_its_code(client: Client, ctl: Ctl) -> None:
+    jobs = [client.command(["sh", "-c", f"exit {code}"]).wait(60).id for code in (0, 7)]
+    held = [client.command(["true"], hold=True).id for _ in range(20)]
+    client.cancel(*held)
+    with at_most_requests(client, 30):
+        ctl("wait", "-q", *map(str, jobs + held), code=7)
 
 
 def test_the_last_matches_do_not_cost_the_earlier_ones(client: Client) -> None:
