@@ -157,7 +157,8 @@ class _JobOutput:
 
     def print_lines(self, last: int | None, search: Search | None) -> None:
         """Prints the last or the matching lines of each task. Errors: Failure if a search finds nothing."""
-        session, documents, with_task = self._session, [], self._has_several_tasks()
+        session, with_task = self._session, self._has_several_tasks()
+        documents: list[Row] = []
         for task, output in self._started_tasks():
             for lines in self._unless_unavailable(task, self._lines(output, last, search)):
                 self._has_printed = True
