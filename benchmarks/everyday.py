@@ -13,6 +13,8 @@ line for each measure, with its seconds and the processor seconds of all process
 - `growth` is what the last size adds to the first, against the size before it, for each item. 1 is linear.
 
 The widest gaps come first. Measures that change something run whether or not they match, since later ones need them.
+
+Run it with the Python of the `.venv` that bin/quickstart makes.
 """
 
 from __future__ import annotations
@@ -130,7 +132,7 @@ def rows_s(rows: int, columns: int = 20) -> float:
 
 
 def jobs(lab: Lab, count: int) -> None:
-    """Many jobs: half of them wait for a host that does not exist, and the others were cancelled."""
+    """Many jobs: half of them wait for a larger host than there is, and the others were cancelled."""
     client, table_s, half = lab.client, rows_s(count), count // 2
 
     def submit(number: int) -> None:
@@ -236,8 +238,8 @@ def outputs(lab: Lab, count: int) -> None:
     lab.ctl("result 1 --output each", "result 1 --merge --output merged", plain_s=copying_s)
     lab.ctl("show 1")
     job = lab.client.job(1)
-    lab.measure("job.logs", job.logs, table_s)
-    lab.measure("job.outputs", partial(job.outputs, lab.directory / "python"), copying_s)
+    lab.measure("job.logs, for each", lambda: [job.logs(index) for index in range(count)], table_s)
+    lab.measure("job.outputs(merge=True)", partial(job.outputs, lab.directory / "python", merge=True), copying_s)
     lab.pages("/jobs/1")
     lab.ctl("rm -y 1", changes=True)
 
