@@ -169,7 +169,8 @@ class AttemptOutput:
         """Reads backwards from the last `window` until it has `count` lines or the whole stream."""
         limit_bytes, lines = _WINDOW_BYTES, window["lines"][::-1]
         while len(lines) < count and window["offset"] > window["first"]:
-            limit_bytes = min(2 * limit_bytes, _MOST_BYTES)
+            if len(window["lines"]) < output_lines.MAX_LINES:  # Otherwise the master would drop the further bytes.
+                limit_bytes = min(2 * limit_bytes, _MOST_BYTES)
             window = yield from self._window(limit_bytes, before=window["offset"])
             lines += reversed(window["lines"])
         return list(map(Line._make, reversed(lines[:count])))
