@@ -74,24 +74,25 @@ class _Options(NamedTuple):
     variables: frozenset[str]  #: all that the command uses
 
 
-def parameters_of(spec: JobSpec, argument: str) -> dict[str, str]:
-    """Returns the parameters of a task by name, as texts. Every value of the task's own is in one of them.
+def parameters_and_name(spec: JobSpec, argument: str) -> tuple[dict[str, str], str]:
+    """Returns the parameters of a task by name, as texts, and its `named_argument`.
 
-    `argument` is the task's as text: for a function, what stood between the brackets of the call. It may be empty, or
-    shortened with `…`. No input is an error.
+    Every value of the task's own is in one of the parameters. `argument` is the task's as text: for a function, what
+    stood between the brackets of the call. It may be empty, or shortened with `…`. No input is an error.
     """
     if spec.kind == "function":
-        return _by_name([_Parameter(0, name, value) for name, value in _of_call(argument)])
-    return _by_name(_of_command(spec, argument))
+        return _by_name([_Parameter(0, name, value) for name, value in _of_call(argument)]), argument
+    own, constants = _of_command(spec, argument)
+    parameters = _by_name(own)
+    if spec.columns is not None and (spec.columns.in_rows or spec.columns.names):
+        text = " ".join([f"{name}={shlex.quote(value)}" for name, value in parameters.items()])
+        argument = f"{text} {_CUT}" if argument.endswith(_CUT) and _CUT not in text else text
+    return _by_name([*own, *constants]) if constants else parameters, argument
 
 
 def named_argument(spec: JobSpec, argument: str) -> str:
     """Returns the argument of a command's task for people: `lr=0.1 wd=0` for `_1=0.1 _2=0`. Others stay as they are."""
-    if spec.columns is None or not (spec.columns.in_rows or spec.columns.names):
-        return argument
-    own = _by_name(_of_command(spec, argument, with_constants=False))
-    text = " ".join(f"{name}={shlex.quote(value)}" for name, value in own.items())
-    return f"{text} {_CUT}" if argument.endswith(_CUT) and _CUT not in text else text
+    return parameters_and_name(spec, argument)[1]
 
 
 def edited_argument(spec: JobSpec, argument: str, edit: Callable[[str, Iterable[str]], str]) -> str:
@@ -131,14 +132,16 @@ def _by_name(parameters: Sequence[_Parameter]) -> dict[str, str]:
 
     A name that has different values gets all of them, in the command's order, since only the program knows which count.
     """
+    if len(plain := {name: value for _, name, value in parameters}) == len(parameters):
+        return plain
     values: dict[str, list[str]] = {parameter.name: [] for parameter in parameters}
     for _, name, value in sorted(parameters, key=lambda parameter: parameter.place):
         values[name].append(value)
     return {name: " ".join(given) if len(set(given)) > 1 else given[0] for name, given in values.items()}
 
 
-def _of_command(spec: JobSpec, argument: str, *, with_constants: bool = True) -> list[_Parameter]:
-    """Returns the parameters of a command's task: its own, and then those that are the same in the whole job.
+def _of_command(spec: JobSpec, argument: str) -> tuple[list[_Parameter], list[_Parameter]]:
+    """Returns the parameters of a command's task: its own, and those that are the same in the whole job.
 
     A column is named by its heading, or else by the option that takes it, or else by its position.
     """
@@ -163,9 +166,9 @@ def _of_command(spec: JobSpec, argument: str, *, with_constants: bool = True) ->
 
     own = [of_column(column, heading) for column, heading in headings.items()]
     named = set(headings)
-    for written, _ in options:
-        option = _with_further_numbers(written, variables)
-        used = set(_REFERENCE.findall(option.value))
+    for written, used_as_written in options:
+        option = _with_further_numbers(written, variables) if written.further else written
+        used = used_as_written if option is written else set(_REFERENCE.findall(option.value))
         if not used:
             constants = [*constants, _Parameter(option.place, option.name, option.value)]
             continue
@@ -178,7 +181,7 @@ def _of_command(spec: JobSpec, argument: str, *, with_constants: bool = True) ->
             own.append(_Parameter(option.place, option.name, value))
             named |= used
     own += [of_column(column, column if len(columns) > 1 else UNNAMED) for column in columns if column not in named]
-    return [*own, *constants] if with_constants else own
+    return own, constants
 
 
 def _with_further_numbers(option: _Option, variables: dict[str, str]) -> _Option:
@@ -192,7 +195,7 @@ def _with_further_numbers(option: _Option, variables: dict[str, str]) -> _Option
         filled = _REFERENCE.sub(lambda match: variables.get(match[1], "0").removesuffix(_CUT), word)
         return all(map(_NUMBER.fullmatch, filled.split(" ")))
 
-    numbers = list(takewhile(is_number, (option.value, *option.further))) if option.further else []
+    numbers = list(takewhile(is_number, (option.value, *option.further)))
     return option._replace(value=" ".join(numbers), needs_number=False) if len(numbers) > 1 else option
 
 
