@@ -754,6 +754,10 @@ class JobAddedJson(TypedDict, total=False):
     size_bytes: int
 
 
+class JobContentsJson(TypedDict, total=False):
+    tasks: list[TaskContentsJson]
+
+
 class JobCreatedJson(TypedDict, total=False):
     id: int
     warning: str
@@ -1578,6 +1582,14 @@ class SweepJson(TypedDict, total=False):
 class TaskArgumentJson(TypedDict, total=False):
     argument: str
     named_argument: str
+
+
+class TaskContentsJson(TypedDict, total=False):
+    index: int
+    attempt: int
+    result: str | None
+    stdout: str | None
+    stderr: str | None
 
 
 class TaskCountsJson(TypedDict, total=False):
