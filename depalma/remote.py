@@ -25,6 +25,7 @@ from depalma.agent.host import joining
 from depalma.agent.host.certificate import own_file
 from depalma.agent.monitor import process_tree
 from depalma.errors import ConfigError
+from depalma.files.buffers import reuse_freed_memory
 from depalma.joining import JoinString
 from depalma.security.certificates import CA_FILE
 from depalma.security.trust import BadCA, Trust
@@ -94,6 +95,7 @@ def main(argv: list[str] | None = None) -> None:
         level=args.log_level.upper(), stream=sys.stderr, format="%(asctime)s %(levelname)s %(name)s: %(message)s"
     )
     gc.freeze()  # Garbage collections skip the objects that imports have created.
+    reuse_freed_memory()
     try:
         _check_kernel()
         file, name = (args.config, args.name) if args.join is None else _join(args)

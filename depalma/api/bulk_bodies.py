@@ -3,23 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator
 
 from aiohttp import web
 
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BODY_TIMEOUT_S, check_encoding, too_large
-from depalma.blob_files.pulling import receive_batch
-from depalma.model.manifests import BATCH_BYTES, Bytes
+from depalma.model.manifests import Bytes
 
 
 async def whole_body(request: web.Request, limit_bytes: int) -> Bytes:
     """Returns the whole body of an upload, in memory. Errors: as `body_pieces`."""
-    if request.content_length and request.content_length <= min(limit_bytes, BATCH_BYTES):
-        check_encoding(request)
-        with _refusing_a_standstill():
-            return await receive_batch(request.content, request.content_length, BODY_TIMEOUT_S)
     pieces = [piece async for piece in body_pieces(request, limit_bytes)]
     return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
@@ -38,7 +32,7 @@ def body_pieces(request: web.Request, limit_bytes: int) -> AsyncIterator[Bytes]:
 async def _pieces(request: web.Request, limit_bytes: int) -> AsyncIterator[Bytes]:
     """Yields a body as it arrives. The bytes are counted, because a body need not declare its length."""
     arrived_bytes = 0
-    with _refusing_a_standstill():
+    try:
         while True:
             async with asyncio.timeout(BODY_TIMEOUT_S):
                 piece = await request.content.readany()
@@ -48,12 +42,5 @@ async def _pieces(request: web.Request, limit_bytes: int) -> AsyncIterator[Bytes
             if arrived_bytes > limit_bytes:
                 raise too_large(limit_bytes, "more")
             yield piece
-
-
-@contextmanager
-def _refusing_a_standstill() -> Iterator[None]:
-    """Turns a timeout while an upload's body is read into the problem `body_timeout`."""
-    try:
-        yield
     except TimeoutError:
         raise Problem("body_timeout", f"no data of the body arrived for {BODY_TIMEOUT_S:g} s") from None

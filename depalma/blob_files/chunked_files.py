@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ctypes
 import errno
 import heapq
 import logging
@@ -19,16 +20,19 @@ import shutil
 import time
 from collections import Counter
 from collections.abc import Callable, Container, Iterator
+from functools import partial
 from pathlib import Path
+from typing import IO
 
 from depalma.blob_files.errors import BadBlob, NoRoom, UnknownBlob, Unreachable
 from depalma.blob_files.shared_tasks import SharedTasks
 from depalma.files.durable import sync_to_disk
 from depalma.model.blob_protocol import INTERRUPTED
 from depalma.model.digests import is_chunked, is_digest
-from depalma.model.manifests import Bytes, Chunk, Manifest, chunk_hash
+from depalma.model.manifests import BATCH_BYTES, Bytes, Chunk, Manifest, chunk_hash
 
 log = logging.getLogger(__name__)
+_libc = ctypes.CDLL(None)
 
 #: Looks for a chunk elsewhere on this machine. It is called in a thread, and what it returns is verified.
 Reuse = Callable[[Chunk], Bytes | None]
@@ -45,6 +49,7 @@ _CACHED_MANIFESTS = 8
 FRESH_S = 60.0
 _RESERVE_BYTES = 256 * 1024 * 1024
 _SLOW_TO_FREE_BYTES = 8 * 1024 * 1024
+_SYNC_FILE_RANGE_WRITE = 2
 
 
 def budget_of(directory: Path, configured_bytes: int) -> int:
@@ -78,9 +83,10 @@ def drop_from_page_cache(blob: Path) -> None:
 class _Incoming:
     """A blob of which chunks are still to arrive."""
 
-    def __init__(self, manifest: Manifest, missing: set[int]) -> None:
+    def __init__(self, manifest: Manifest, missing: set[int], will_sync: bool) -> None:
         self.manifest = manifest
         self.missing = missing
+        self.will_sync = will_sync
         self.active_s = time.monotonic()
 
 
@@ -162,21 +168,30 @@ class ChunkedFiles:
             self._wake_readers()
 
     async def begin(
-        self, manifest: Manifest, reusable: Container[str] | None = None, reuse: Reuse | None = None
+        self,
+        manifest: Manifest,
+        reusable: Container[str] | None = None,
+        reuse: Reuse | None = None,
+        *,
+        will_sync: bool = False,
     ) -> list[int]:
         """Reserves the space for a blob, fills in what this machine has already, and returns the missing chunks.
 
-        `reusable`: the only blobs that chunks may be copied from. Errors: NoRoom.
+        `reusable`: the only blobs that chunks may be copied from. With `will_sync` or `synced`, chunks go to the disk
+        as they arrive, which leaves little for the sync at the end. Errors: NoRoom.
         """
         digest = manifest.digest
         if await self.is_sound(digest):
             return []
         if digest not in self._incoming:
-            await self._tasks.run(("begin", digest), lambda: self._begin(manifest, reusable, reuse))
+            begin = partial(self._begin, manifest, reusable, reuse, will_sync or self._synced)
+            await self._tasks.run(("begin", digest), begin)
         incoming = self._incoming.get(digest)
         return sorted(incoming.missing) if incoming else []
 
-    async def _begin(self, manifest: Manifest, reusable: Container[str] | None, reuse: Reuse | None) -> None:
+    async def _begin(
+        self, manifest: Manifest, reusable: Container[str] | None, reuse: Reuse | None, will_sync: bool
+    ) -> None:
         """Creates or resumes a blob's partial file, and fills it with the chunks that this machine has.
 
         Errors: NoRoom.
@@ -190,8 +205,8 @@ class ChunkedFiles:
         bases = self._similar(manifest, reusable)
         self.part_sizes[digest] = size_bytes
         with self._writing(digest):
-            missing = await asyncio.to_thread(_prepare_part, self._part(digest), manifest, bases, reuse)
-        self._incoming[digest] = _Incoming(manifest, missing)
+            missing = await asyncio.to_thread(_prepare_part, self._part(digest), manifest, bases, reuse, will_sync)
+        self._incoming[digest] = _Incoming(manifest, missing, will_sync)
         if digest in self.sizes:  # a task here has made the same bytes meanwhile
             self._discard_part(digest)
         self._wake_readers()
@@ -234,12 +249,13 @@ class ChunkedFiles:
         if incoming is None and digest not in self.sizes:
             raise _interrupted(digest)
         manifest = await self.manifest(digest)
+        will_sync = incoming is not None and incoming.will_sync
 
         def verify_and_write() -> None:
             manifest.verified(numbers, data)
             # The part is gone if another sender has completed the blob. If it was deleted instead, `finish` fails.
             with contextlib.suppress(FileNotFoundError):
-                _write_chunks(self._part(digest), _runs(manifest, numbers), data, flush=self._synced)
+                _write_chunks(self._part(digest), _runs(manifest, numbers), data, flush=will_sync)
 
         with self._writing(digest):
             await asyncio.to_thread(verify_and_write)
@@ -512,9 +528,16 @@ def _write_chunks(path: Path, runs: list[tuple[int, int]], data: Bytes, *, flush
             file.write(rest[:size_bytes])
             rest = rest[size_bytes:]
         if flush and runs:
-            # Linux starts to write these pages now, which leaves little for the sync at the end.
-            begin = runs[0][0]
-            os.posix_fadvise(file.fileno(), begin, max(1, file.tell() - begin), os.POSIX_FADV_DONTNEED)
+            _start_write_back(file, runs[0][0])
+
+
+def _start_write_back(file: IO[bytes], begin: int) -> None:
+    """Has Linux begin to write a file to disk, from `begin` up to its position. The pages stay in memory for readers.
+
+    This promises nothing. Errors are left to the sync that follows.
+    """
+    offset, count = ctypes.c_int64(begin), ctypes.c_int64(file.tell() - begin)
+    _libc.sync_file_range(file.fileno(), offset, count, _SYNC_FILE_RANGE_WRITE)
 
 
 def _wrong_chunks(path: Path, manifest: Manifest, progress: Callable[[], None] = lambda: None) -> set[int]:
@@ -528,7 +551,7 @@ def _wrong_chunks(path: Path, manifest: Manifest, progress: Callable[[], None] =
     return wrong
 
 
-def _prepare_part(part: Path, manifest: Manifest, bases: list[Path], reuse: Reuse | None) -> set[int]:
+def _prepare_part(part: Path, manifest: Manifest, bases: list[Path], reuse: Reuse | None, will_sync: bool) -> set[int]:
     """Creates or resumes a partial file at its full size, and returns the chunks that are still missing.
 
     Chunks are copied from the blobs in `bases` and from `reuse`, if they match their hashes. Blocks.
@@ -542,6 +565,7 @@ def _prepare_part(part: Path, manifest: Manifest, bases: list[Path], reuse: Reus
             os.posix_fallocate(file.fileno(), 0, manifest.size_bytes)  # a full disk shows now, not after an hour
 
         def fill_from(find: Reuse) -> None:
+            unwritten_from = 0
             for number in sorted(missing):
                 chunk = manifest[number]
                 data = find(chunk)
@@ -549,6 +573,9 @@ def _prepare_part(part: Path, manifest: Manifest, bases: list[Path], reuse: Reus
                     file.seek(chunk.offset)
                     file.write(data)
                     missing.remove(number)
+                    if will_sync and chunk.offset - unwritten_from >= BATCH_BYTES:
+                        _start_write_back(file, unwritten_from)
+                        unwritten_from = file.tell()
 
         wanted = {manifest[number].hash for number in missing}
         for base in bases:

@@ -13,7 +13,6 @@ import msgspec
 
 from depalma.blob_files.chunked_files import ARRIVAL_S, ChunkedFiles
 from depalma.blob_files.errors import BadBlob, NoRoom, UnknownBlob, Unreachable, error_of
-from depalma.files.buffers import batch_buffer, recycle
 from depalma.model.manifests import BATCH_BYTES, Bytes, Manifest, format_numbers
 
 if TYPE_CHECKING:
@@ -78,7 +77,7 @@ class HttpBlobs:
 
     async def manifest(self, digest: str) -> Manifest:
         """Downloads a blob's manifest and verifies it. Errors: as `request`."""
-        return await asyncio.to_thread(Manifest, bytes(await self.request("GET", f"{digest}/manifest")), digest)
+        return await asyncio.to_thread(Manifest, await self.request("GET", f"{digest}/manifest"), digest)
 
     async def read(self, digest: str, numbers: list[int]) -> Bytes:
         """Downloads chunks of a blob; the caller has to verify them. Errors: as `request`."""
@@ -89,7 +88,7 @@ class HttpBlobs:
         path = f"{digest}/chunks?numbers={format_numbers(numbers)}"
         await self.request("PUT", path, data=Pieces(data))
 
-    async def request(self, method: str, path: str, **body: Any) -> Bytes:
+    async def request(self, method: str, path: str, **body: Any) -> bytes:
         """Returns the body of a successful response. Errors: UnknownBlob, Unreachable, another BadBlob."""
         url = f"{self._url}/{path}"
         try:
@@ -97,7 +96,7 @@ class HttpBlobs:
                 method, url, params=self._query, ssl=self._tls, timeout=_TIMEOUT, read_bufsize=BATCH_BYTES, **body
             )
             async with request as answer:
-                data = await _body_of(answer)
+                data = await answer.read()
         except (aiohttp.ClientError, OSError) as error:
             raise Unreachable(f"{self._url}: {str(error) or type(error).__name__}") from error
         if answer.status < 300:
@@ -107,24 +106,6 @@ class HttpBlobs:
         except msgspec.DecodeError:
             raise Unreachable(f"{self._url} answers HTTP {answer.status}") from None
         raise error_of(problem.code, problem.detail)
-
-
-async def _body_of(answer: aiohttp.ClientResponse) -> Bytes:
-    """Returns a response's body, in a recyclable buffer if it is uncompressed and no larger than a batch."""
-    if not answer.content_length or answer.content_length > BATCH_BYTES or "Content-Encoding" in answer.headers:
-        return await answer.read()
-    return await receive_batch(answer.content, answer.content_length)
-
-
-async def receive_batch(body: aiohttp.StreamReader, size_bytes: int, standstill_s: float | None = None) -> memoryview:
-    """Returns a body of known length, in memory that can be recycled. Errors: TimeoutError, those of the stream."""
-    buffer, filled = batch_buffer(size_bytes), 0
-    while filled < size_bytes and not body.at_eof():
-        async with asyncio.timeout(standstill_s):
-            piece, _ = await body.readchunk()
-        buffer[filled : filled + len(piece)] = piece
-        filled += len(piece)
-    return buffer[:filled]
 
 
 async def first_manifest(digest: str, holders: Mapping[str, Holder], errors: dict[str, Exception]) -> Manifest | None:
@@ -162,9 +143,7 @@ async def pull(
         while batches and name not in errors:
             numbers = batches.popleft()
             try:
-                data = await holders[name].read(digest, numbers)
-                await files.write(digest, numbers, data)
-                recycle(data)
+                await files.write(digest, numbers, await holders[name].read(digest, numbers))
             except (UnknownBlob, BadBlob) as error:
                 errors.setdefault(name, error)
                 batches.appendleft(numbers)

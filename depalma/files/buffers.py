@@ -6,45 +6,26 @@ import contextlib
 import math
 import mmap
 import sys
-from collections import deque
 
-from depalma.model.manifests import BATCH_BYTES, Bytes
+from depalma.model.manifests import BATCH_BYTES
 
 _HUGE_PAGE_BYTES = 2 * 1024 * 1024
-#: Enough for four transfers at full speed.
-_MOST_SPARE_BUFFERS = 8
-#: The allocator itself uses smaller pieces of memory again.
-_REUSED_FROM_BYTES = 256 * 1024
+#: Parameters of glibc's `mallopt`.
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 
 
-class _BatchBuffer(bytearray):
-    """Memory for one batch of chunks, which `recycle` recognises by this class."""
+def reuse_freed_memory() -> None:
+    """Makes the C library of a daemon keep the memory of a few batches of chunks, and use it for the next ones.
 
-
-_spare: deque[_BatchBuffer] = deque(maxlen=_MOST_SPARE_BUFFERS)
-
-
-def batch_buffer(size_bytes: int) -> memoryview:
-    """Returns a buffer with arbitrary contents for a batch of chunks, from the pool that `recycle` fills.
-
-    Getting fresh pages costs more than receiving into them, so buffers are reused.
+    Each batch passes through buffers of TLS, of aiohttp and of our own. By default glibc returns these to the kernel
+    at once, and getting fresh pages costs more than filling them. Call this before the first thread starts.
     """
-    if not _REUSED_FROM_BYTES <= size_bytes <= BATCH_BYTES:
-        return memoryview(bytearray(size_bytes))
-    try:
-        return memoryview(_spare.pop())[:size_bytes]
-    except IndexError:
-        return memoryview(_BatchBuffer(BATCH_BYTES))[:size_bytes]
+    import ctypes  # Clients do without it.
 
-
-def recycle(data: Bytes) -> None:
-    """Returns a buffer to the pool if it came from `batch_buffer`, and ignores any other.
-
-    Call it only after a success. After an error or a cancellation, a thread may still be reading the memory.
-    """
-    if isinstance(data, memoryview) and isinstance(data.obj, _BatchBuffer):
-        _spare.append(data.obj)
-        data.release()
+    if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
+        mallopt(_M_MMAP_THRESHOLD, 2 * BATCH_BYTES)
+        mallopt(_M_TRIM_THRESHOLD, 8 * BATCH_BYTES)
+        mallopt(_M_ARENA_MAX, 1)  # Otherwise each thread would keep that much.
 
 
 def new_buffer(size_bytes: int) -> memoryview:

@@ -175,7 +175,12 @@ class BlobCache:
     # ------------------------------------------------------------ receiving, and durable copies
 
     async def begin(
-        self, manifest: Manifest, reusable: Collection[str] | None = None, reuse: Reuse | None = None
+        self,
+        manifest: Manifest,
+        reusable: Collection[str] | None = None,
+        reuse: Reuse | None = None,
+        *,
+        will_sync: bool = False,
     ) -> list[int]:
         """Makes room on the disk, and calls `ChunkedFiles.begin`. Errors: NoRoom.
 
@@ -186,7 +191,7 @@ class BlobCache:
             self.chunked.remove_parts(RESUMABLE_IF_FULL_S)
             if lacking_bytes <= self._evictable_bytes():
                 self.evict(room_bytes=manifest.size_bytes)
-        return await self.chunked.begin(manifest, reusable, reuse)
+        return await self.chunked.begin(manifest, reusable, reuse, will_sync=will_sync)
 
     def room_bytes(self) -> int:
         """Returns the room for more durable copies that this host would have if it evicted everything else."""

@@ -216,7 +216,7 @@ class BlobLink:
             case protocol.Begin():
                 manifest = await asyncio.to_thread(Manifest, order.manifest)
                 resumed = files.has_any_of(manifest.digest)
-                return Reply(missing=await self._cache.begin(manifest, order.reusable), resumed=resumed)
+                return Reply(missing=await self._cache.begin(manifest, order.reusable, will_sync=True), resumed=resumed)
             case protocol.Write():
                 await files.write(order.digest, order.numbers, order.data)
             case protocol.Keep():
@@ -245,6 +245,6 @@ class BlobLink:
         with self._cache.pinned(digest):
             if self._cache.chunked.has_all_chunks(digest):
                 await self._cache.chunked.finish(digest)
-            await self._blobs.have(digest, _FETCH_FOR_S)
+            await self._blobs.have(digest, _FETCH_FOR_S, will_sync=True)
             await self._cache.make_durable(digest)
         self._cache.evict()

@@ -10,7 +10,7 @@ import logging
 import os
 import shutil
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -27,7 +27,7 @@ from depalma.blob_files.chunked_files import Reuse, read_manifest
 from depalma.blob_files.errors import BadBlob, NoRoom, StoreFull, UnknownBlob, Unreachable
 from depalma.blob_files.pulling import REQUESTS_AT_ONCE, Holder, HttpBlobs
 from depalma.blob_files.shared_tasks import SharedTasks
-from depalma.files.chunking import manifest_of
+from depalma.files.chunking import cut
 from depalma.model import Payload
 from depalma.model.blob_protocol import Holders, Introduction, UploadState
 from depalma.model.digests import is_chunked, is_digest
@@ -39,6 +39,8 @@ __all__ = ["BlobLost", "BlobTransfer", "BlobUnavailable", "NoRoomYet"]
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
+#: Prepares the file of a blob, and returns the numbers of its missing chunks.
+_Begin = Callable[[Manifest], Awaitable[list[int]]]
 
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.05, 1.0
 #: A host that could not be reached is not tried again for this long; the masters relay instead.
@@ -113,9 +115,10 @@ class BlobTransfer:
 
     # ------------------------------------------------------------ fetching
 
-    async def have(self, digest: str, for_s: float, reuse: Reuse | None = None) -> Path:
+    async def have(self, digest: str, for_s: float, reuse: Reuse | None = None, *, will_sync: bool = False) -> Path:
         """Returns the verified file of a blob, after fetching it if necessary.
 
+        `reuse` and `will_sync` are those of `ChunkedFiles.begin`.
         Errors: BlobLost; BlobUnavailable after `for_s` seconds without progress, or if the disk is full.
         """
         if not is_digest(digest):
@@ -124,7 +127,8 @@ class BlobTransfer:
         with self.cache.pinned(digest):
             if is_chunked(digest):
                 if not await self._files.is_sound(digest):
-                    await self._tasks.run(digest, lambda: self._fetch_chunked(digest, for_s, reuse))
+                    begin = partial(self.cache.begin, reuse=reuse, will_sync=will_sync)
+                    await self._tasks.run(digest, lambda: self._fetch_chunked(digest, for_s, begin))
             elif not path.exists():
                 await self._plain.fetch(digest, path, for_s)
                 self.cache.note_file(digest)
@@ -141,13 +145,13 @@ class BlobTransfer:
             await self._tasks.run(target, lambda: asyncio.to_thread(_copy, cached, target))
         self.spare(digest)
 
-    async def _fetch_chunked(self, digest: str, for_s: float, reuse: Reuse | None) -> None:
+    async def _fetch_chunked(self, digest: str, for_s: float, begin: _Begin) -> None:
         """Waits for a free download slot, and fetches a chunked blob, which is marked as arriving meanwhile."""
         async with self._fetch_turn:
             with self._files.expecting(digest):
-                await self._keep_trying(digest, for_s, reuse)
+                await self._keep_trying(digest, for_s, begin)
 
-    async def _keep_trying(self, digest: str, for_s: float, reuse: Reuse | None) -> None:
+    async def _keep_trying(self, digest: str, for_s: float, begin: _Begin) -> None:
         """Retries the fetch of a chunked blob with back-off, until `for_s` seconds pass without progress.
 
         A new chunk counts as progress, and so does a newly failed holder, since the next try goes to another one.
@@ -157,7 +161,7 @@ class BlobTransfer:
         for pause_s in pauses(_FIRST_PAUSE_S, _LONGEST_PAUSE_S, growth=1.5):
             failed_before = len(failed)
             try:
-                problem = await self._fetch_once(digest, reuse, failed)
+                problem = await self._fetch_once(digest, begin, failed)
             except UnknownBlob as error:
                 raise BlobLost(str(error)) from None
             except NoRoom as error:
@@ -172,7 +176,7 @@ class BlobTransfer:
                 raise BlobUnavailable(f"blob {digest[:12]} cannot be fetched: {problem}")
             await asyncio.sleep(pause_s)
 
-    async def _fetch_once(self, digest: str, reuse: Reuse | None, failed: set[str]) -> str:
+    async def _fetch_once(self, digest: str, begin: _Begin, failed: set[str]) -> str:
         """Tries once to fetch a blob from the holders that the leader names, and returns their errors as text.
 
         The leader is asked to avoid the holders in `failed`, and those that fail in this try are added to that set.
@@ -190,7 +194,7 @@ class BlobTransfer:
             url = holders.follower if is_follower_usable else leader
             used = {url: self._blobs_at(f"{url}/v1/blobs", ticket=holders.ticket)}
         fetch = ChainFetch(self._files, digest, used, self._bytes_per_s)
-        await fetch.run(partial(self.cache.begin, reuse=reuse))
+        await fetch.run(begin)
         self._bytes_per_s = fetch.bytes_per_s
         for name, error in fetch.errors.items():
             log.info("blob %s cannot be fetched from %s: %s", digest[:12], name, error)
@@ -254,18 +258,19 @@ class BlobTransfer:
         self.cache.evict()
         return payload
 
-    async def adopt(self, file: Path, durable: bool = True) -> Payload:
-        """Names a finished file by its content, and moves it into the cache. Errors: OSError."""
-        if self._has_sandboxes():
-            # The task may still have the file open. Without a copy, it could change what others get under this digest.
-            await asyncio.to_thread(_copy, file, file)
-        size_bytes = os.path.getsize(file)
-        if size_bytes >= CHUNKED_FROM_BYTES or not durable:
-            manifest = await asyncio.to_thread(_manifest_of_file, file, by_content=durable)
-            await self._files.adopt(file, manifest)
-            payload = manifest.payload
+    async def adopt(self, file: Path, durable: bool = True, *, is_own: bool = False) -> Payload:
+        """Names a finished file by its content, and moves it into the cache. The file is read once.
+
+        `is_own`: the agent has written the file itself, where no sandbox reaches. Errors: OSError.
+        """
+        # A task may still have the file open. Without a copy, it could change what others get under this digest.
+        is_exposed = not is_own and self._has_sandboxes()
+        name = await asyncio.to_thread(_name_a_copy if is_exposed else _name, file, durable)
+        if isinstance(name, Manifest):
+            await self._files.adopt(file, name)
+            payload = name.payload
         else:
-            payload = Payload(digest=await asyncio.to_thread(_sha256_of_file, file), size_bytes=size_bytes)
+            payload = name
             os.rename(file, self.cache.directory / payload.digest)
             self.cache.note_file(payload.digest)
         self.cache.note_use(payload.digest, Cost.COMPUTE)
@@ -343,22 +348,42 @@ async def _until_done(leader: HttpBlobs, method: str, path: str, body: bytes) ->
             return state.missing
 
 
-def _manifest_of_file(path: Path, *, by_content: bool) -> Manifest:
-    """Cuts a file into chunks, at boundaries chosen `by_content` or at fixed ones, and returns the manifest.
+def _name(path: Path, durable: bool, copy: Callable[[Bytes], object] = len) -> Manifest | Payload:
+    """Returns the manifest of a file, or the name of a plain blob. `copy` is given exactly the bytes that were hashed.
 
-    Content-defined chunking doubles the work, and pays only for blobs that are uploaded.
+    Cutting by content doubles the work, and pays only for `durable` blobs, whose later versions are uploaded too.
     """
+
+    def entry(chunk: Bytes) -> tuple[bytes, int]:
+        copy(chunk)
+        return chunk_hash(chunk), len(chunk)
+
     with path.open("rb") as file:
-        if by_content:
-            return manifest_of(file)
-        buffer = memoryview(bytearray(CHUNKED_FROM_BYTES))
-        sizes = iter(partial(file.readinto, buffer), 0)
-        return Manifest.of((chunk_hash(buffer[:size_bytes]), size_bytes) for size_bytes in sizes)
+        size_bytes = os.fstat(file.fileno()).st_size
+        if size_bytes >= CHUNKED_FROM_BYTES or not durable:
+            return Manifest.of(map(entry, cut(file, size_bytes) if durable else _equal_chunks(file)))
+        copy(data := file.read(size_bytes))
+        return Payload(digest=hashlib.sha256(data).hexdigest(), size_bytes=len(data))
 
 
-def _sha256_of_file(path: Path) -> str:
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()
+def _equal_chunks(file: io.BufferedReader) -> Iterator[memoryview]:
+    """Yields a file in chunks of one size; each is valid until the next is asked for."""
+    buffer = memoryview(bytearray(CHUNKED_FROM_BYTES))
+    while size_bytes := file.readinto(buffer):
+        yield buffer[:size_bytes]
+
+
+def _name_a_copy(path: Path, durable: bool) -> Manifest | Payload:
+    """Replaces a file by a copy with a new inode, and returns the name of that as `_name` does."""
+    part = path.with_name(f"{path.name}.part")
+    try:
+        with part.open("wb") as copy:
+            name = _name(path, durable, copy.write)
+        path.unlink()  # ext4 writes a file to disk at once if its rename replaces another.
+        part.rename(path)
+        return name
+    finally:
+        part.unlink(missing_ok=True)
 
 
 def _copy(source: Path, target: Path) -> None:

@@ -16,7 +16,6 @@ from typing import Any, TypeVar
 from depalma.blob_files.chunked_files import ChunkedFiles
 from depalma.blob_files.errors import BadBlob, NoRoom, UnknownBlob
 from depalma.blob_files.pulling import REQUESTS_AT_ONCE, Holder, first_manifest
-from depalma.files.buffers import recycle
 from depalma.model.manifests import BATCH_BYTES, CHUNKED_FROM_BYTES, Manifest
 
 T = TypeVar("T")
@@ -96,7 +95,6 @@ class ChainFetch:
         if numbers := self._missing.get(batch):
             data = await self._holders[name].read(self._digest, numbers)
             await self._files.write(self._digest, numbers, data)
-            recycle(data)
             self._missing.pop(batch, None)
             self.senders.add(name)
 

@@ -23,8 +23,7 @@ from depalma.agent.blobs.right_of_way import RightOfWay
 from depalma.agent.blobs.tickets import Tickets
 from depalma.blob_files.chunked_files import ChunkedFiles
 from depalma.blob_files.errors import BadBlob, UnknownBlob
-from depalma.blob_files.pulling import HttpBlobs, receive_batch
-from depalma.files.buffers import recycle
+from depalma.blob_files.pulling import HttpBlobs
 from depalma.model.blob_protocol import INTERRUPTED, Peer
 from depalma.model.manifests import BATCH_BYTES, parse_numbers
 from depalma.security.certificates import peer_identity
@@ -171,12 +170,13 @@ class Peers:
         """Receives a batch of chunks that a client uploads, and writes it into the blob. Errors: BadBlob."""
         if not request.content_length or request.content_length > BATCH_BYTES:
             raise BadBlob(f"chunks need a Content-Length of at most {BATCH_BYTES}", code="too_large")
+        pieces = []
         try:
-            data = await receive_batch(request.content, request.content_length, _IDLE_S)
+            while piece := await asyncio.wait_for(request.content.readany(), _IDLE_S):
+                pieces.append(piece)
         except OSError as error:
             raise BadBlob("the chunks have not arrived whole", code=INTERRUPTED) from error
-        await self._files.write(digest, numbers, data)
-        recycle(data)
+        await self._files.write(digest, numbers, b"".join(pieces))
 
     def blobs_of(self, peer: Peer) -> HttpBlobs:
         """Returns an HTTP client for the blobs of another host, which trusts only its certificate. Errors: OSError."""

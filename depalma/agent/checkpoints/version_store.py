@@ -63,7 +63,7 @@ class VersionStore(AttemptListener):
         """Takes an archive into the cache, and yields its digest and size. It is dropped again if the block fails."""
         cache, digest = self._blobs.cache, ""
         try:
-            blob = await self._blobs.adopt(archive)
+            blob = await self._blobs.adopt(archive, is_own=True)
             with cache.pinned(digest := blob.digest):
                 yield digest, blob.size_bytes
                 self._stored[attempt.ref].append(digest)

@@ -103,7 +103,7 @@ class JobPacker:
                     packed = await self._pack_data_set(order, place)
                 else:
                     await asyncio.to_thread(_write_archive, place / "files", place / "blob")
-                    archive = await self._blobs.adopt(place / "blob", durable=False)
+                    archive = await self._blobs.adopt(place / "blob", durable=False, is_own=True)
                     packed = Packed(archive.digest, archive.size_bytes)
                 pins.enter_context(self._blobs.cache.pinned(packed.digest))
                 self._blobs.spare(packed.digest)

@@ -140,7 +140,7 @@ class TaskData:
         Errors: ArchiveError, BlobUnavailable, OSError.
         """
         durable = []
-        outputs = await self._blobs.adopt(packed_outputs) if packed_outputs else None
+        outputs = await self._blobs.adopt(packed_outputs, is_own=True) if packed_outputs else None
         if outputs is not None:
             pins.enter_context(self._blobs.cache.pinned(outputs.digest))
             durable.append(outputs.digest)

@@ -22,7 +22,6 @@ from depalma.blobs.readers import is_restricted
 from depalma.blobs.receipts import RECEIPTS_PATH, ReceiptRequest
 from depalma.blobs.service import HELD_PATH
 from depalma.blobs.uploads import Sender
-from depalma.files.buffers import recycle
 from depalma.model.attachments import AttachmentsToSend
 from depalma.model.blob_protocol import FOR_MASTERS_HEADER, Introduction, UploadState
 from depalma.model.digests import CHUNKED_SUFFIX, is_chunked
@@ -68,7 +67,6 @@ async def put_chunks(api: Api, request: web.Request) -> web.StreamResponse:
     digest, numbers = chunked_digest_in(request), parse_numbers(request.query.get("numbers", ""))
     data = await api.bodies.receive(whole_body, request, BATCH_BYTES)
     await api.services.blobs.uploads.write(digest, await _admitted_user(api, digest), numbers, data)
-    recycle(data)
     return api.reply(request, Empty())
 
 
