@@ -25,8 +25,10 @@ _END_BYTES = 8 + len(MAGIC)
 _ALIGNMENT = 64
 #: Values of these types name no class and have no buffer.
 _SCALARS = frozenset({type(None), bool, int, float})
-#: The opcodes that may stand before a large buffer, and how many bytes its length has after each.
-_LENGTH_BYTES = {pickle.BYTEARRAY8: 8, pickle.BINBYTES8: 8, pickle.BINBYTES: 4}
+#: The opcodes that may stand before a large buffer or string, and how many bytes its length has after each.
+_LENGTH_BYTES = {pickle.BYTEARRAY8: 8, pickle.BINBYTES8: 8, pickle.BINBYTES: 4, pickle.BINUNICODE: 4}
+#: A pickler writes the contents of a buffer or a string apart from the opcodes if they have this size.
+_APART_BYTES = 64 * 1024
 
 #: What a pickler writes at once. It hands over a large buffer as it is, without a copy.
 _Written = bytes | bytearray | pickle.PickleBuffer
@@ -47,8 +49,16 @@ class _Parts(list[_Written]):
     write = list.append
 
     def mention(self, text: bytes) -> bool:
-        """Returns whether the pickle has these bytes outside its large buffers."""
-        return any(text in part for part in self if not isinstance(part, pickle.PickleBuffer))
+        """Returns whether the pickle has these bytes outside its large buffers and strings, which are not read."""
+        opcodes: bytes | bytearray = b""
+        for part in self:
+            if isinstance(part, pickle.PickleBuffer):
+                continue
+            if len(part) < _APART_BYTES or part.startswith(pickle.FRAME) or not _header_of(opcodes, len(part)):
+                if text in part:
+                    return True
+                opcodes = part
+        return False
 
 
 def dump_pieces(value: object) -> list[Data]:

@@ -6,6 +6,8 @@ import asyncio
 import contextlib
 import os
 import random
+import subprocess
+import sys
 from collections.abc import AsyncIterator
 from contextlib import closing
 from pathlib import Path
@@ -230,6 +232,46 @@ async def test_a_client_trusts_only_the_named_host_and_its_ticket_runs_out(
     monkeypatch.setattr("depalma.agent.blobs.tickets.TICKET_S", 0.0)
     hosts[0].tickets.admit(order)
     assert b"has not allowed it" in await asyncio.to_thread(read, holder.certificate)
+
+
+async def test_a_batch_that_is_cut_off_counts_for_nothing_and_can_be_sent_again(
+    machines: list[ChunkedFiles], hosts: list[peers.Peers], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    holder = await hosts[0].listen("h", "127.0.0.1")
+    await machines[0].begin(MANIFEST, will_sync=True)
+    hosts[0].tickets.admit(Admit(DIGEST, "secret", is_for_writing=True))
+
+    def send(body: bytes) -> bytes:
+        head = f"PUT /{DIGEST}/chunks?numbers=0,1 HTTP/1.1\r\nHost: h\r\nAuthorization: Bearer secret\r\n"
+        with closing(HttpConnection.to_host(holder.url, holder.certificate, timeout_s=30)) as connection:
+            connection.connect().sendall(f"{head}Content-Length: 20\r\n\r\n".encode() + body)
+            return connection.getresponse().read()
+
+    with monkeypatch.context() as impatient:
+        impatient.setattr(peers, "_IDLE_S", 0.05)
+        assert b"have not arrived whole" in await asyncio.to_thread(send, DATA[:15])
+    assert hosts[0].tickets.written("secret") == []
+
+    await asyncio.to_thread(send, DATA[:20])
+    assert hosts[0].tickets.written("secret") == [0, 1]
+    assert await machines[0].read(DIGEST, [0, 1], always_verify=True) == DATA[:20]
+
+
+def test_the_memory_of_batches_is_used_again_without_page_faults() -> None:
+    program = """
+import resource
+from concurrent.futures import ThreadPoolExecutor
+from depalma.files.buffers import BATCH_BYTES, reuse_freed_memory
+
+def page_faults(_):
+    before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+    batches = [b"".join([b"x" * (BATCH_BYTES // 16) for _ in range(16)]) for _ in range(4)]
+    return resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before
+
+reuse_freed_memory()
+print(sum(list(ThreadPoolExecutor(1).map(page_faults, range(20)))[10:]))
+"""
+    assert int(subprocess.check_output([sys.executable, "-c", program])) < 2000
 
 
 @pytest.mark.parametrize(("is_kept", "level"), [(False, "INFO"), (True, "ERROR")])

@@ -48,3 +48,13 @@ def test_a_large_buffer_is_not_copied_on_either_side() -> None:
     view = results.load_value(data)["weights"].view
     assert view[0] == 7
     assert view.obj is data
+
+
+@pytest.mark.parametrize("kind", [bytes, bytearray, lambda data: data.decode("latin-1")])
+def test_large_contents_are_not_searched_for_opcodes_but_all_around_them_is(kind: Any) -> None:
+    contents = kind(b"x" + pickle.STACK_GLOBAL * LARGE)
+    assert not results.details_of(b"".join(results.dump_pieces(contents)))
+
+    full_frame = [None] * LARGE
+    for value in ([Array, contents], [contents, Array], [contents, Array, *full_frame], [*full_frame, Array, contents]):
+        assert results.details_of(b"".join(results.dump_pieces(value)))["python"] == results.PYTHON
