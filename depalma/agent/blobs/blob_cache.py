@@ -89,6 +89,7 @@ class BlobCache:
         self.home_bytes = 0  #: the files in users' homes that are no caches, and so cannot be evicted
         self._reads = ReadLeases()  #: the blobs that clients have been reading lately
         self._owners_bytes = min(shutil.disk_usage(self.directory).total // 20, _OWNERS_BYTES)
+        self._unsynced_parents = self.directory.parents[:2]  #: They may have been made by this process.
         self._in_use = in_use
         self._on_evicted = on_evicted
         self._entries: dict[str, _Entry] = {}
@@ -223,8 +224,9 @@ class BlobCache:
             sync_to_disk(path)
             sync_to_disk(manifest_path(path))
             path.with_suffix(".kept").touch()
-            for directory in (self.directory, *self.directory.parents[:2]):
+            for directory in (self.directory, *self._unsynced_parents):
                 sync_to_disk(directory)
+            self._unsynced_parents = ()
 
         await asyncio.to_thread(sync)
         try:
