@@ -45,6 +45,7 @@ from depalma.consensus import (
 )
 from depalma.errors import ConfigError, DepalmaError, Rejected
 from depalma.event_loop import in_slices
+from depalma.files.buffers import reuse_freed_memory
 from depalma.history.cluster_history import ClusterHistory
 from depalma.http_server import HttpServerConnections
 from depalma.jobarchive.archive import ArchiveLimits, JobArchive
@@ -623,6 +624,7 @@ def main(argv: list[str] | None = None) -> int:
         return 2
     _raise_descriptor_limit()
     spare_old_objects()
+    reuse_freed_memory()
     with contextlib.suppress(KeyboardInterrupt):
         return asyncio.run(serve(config, secrets, arguments.id, joining=arguments.join))
     return 130
