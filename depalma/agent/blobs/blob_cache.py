@@ -89,6 +89,7 @@ class BlobCache:
         self.home_bytes = 0  #: the files in users' homes that are no caches, and so cannot be evicted
         self._reads = ReadLeases()  #: the blobs that clients have been reading lately
         self._owners_bytes = min(shutil.disk_usage(self.directory).total // 20, _OWNERS_BYTES)
+        self._unsynced_parents = self.directory.parents[:2]  #: They may have been made by this process.
         self._in_use = in_use
         self._on_evicted = on_evicted
         self._entries: dict[str, _Entry] = {}
@@ -175,7 +176,12 @@ class BlobCache:
     # ------------------------------------------------------------ receiving, and durable copies
 
     async def begin(
-        self, manifest: Manifest, reusable: Collection[str] | None = None, reuse: Reuse | None = None
+        self,
+        manifest: Manifest,
+        reusable: Collection[str] | None = None,
+        reuse: Reuse | None = None,
+        *,
+        will_sync: bool = False,
     ) -> list[int]:
         """Makes room on the disk, and calls `ChunkedFiles.begin`. Errors: NoRoom.
 
@@ -186,7 +192,7 @@ class BlobCache:
             self.chunked.remove_parts(RESUMABLE_IF_FULL_S)
             if lacking_bytes <= self._evictable_bytes():
                 self.evict(room_bytes=manifest.size_bytes)
-        return await self.chunked.begin(manifest, reusable, reuse)
+        return await self.chunked.begin(manifest, reusable, reuse, will_sync=will_sync)
 
     def room_bytes(self) -> int:
         """Returns the room for more durable copies that this host would have if it evicted everything else."""
@@ -218,8 +224,9 @@ class BlobCache:
             sync_to_disk(path)
             sync_to_disk(manifest_path(path))
             path.with_suffix(".kept").touch()
-            for directory in (self.directory, *self.directory.parents[:2]):
+            for directory in (self.directory, *self._unsynced_parents):
                 sync_to_disk(directory)
+            self._unsynced_parents = ()
 
         await asyncio.to_thread(sync)
         try:
