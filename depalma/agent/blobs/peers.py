@@ -14,6 +14,7 @@ import ssl
 import tempfile
 import time
 from functools import lru_cache
+from importlib import import_module
 from typing import TYPE_CHECKING
 
 import aiohttp
@@ -78,7 +79,9 @@ class Peers:
 
     async def _start_listening(self, address: str) -> int:
         """Starts the HTTPS server for blobs on a free port of `address`, and returns that port."""
-        from aiohttp import web  # Most agents never need the server, which is slow to import.
+        # Most agents never need the server. Its import would keep the event loop from tasks for a tenth of a second.
+        await asyncio.to_thread(import_module, "depalma.http_server")
+        from aiohttp import web
 
         from depalma.http_server import HttpServerConnections, abort
 
