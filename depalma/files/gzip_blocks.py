@@ -35,40 +35,49 @@ class GzipBlocks:
         self._progress = progress
         self._target = target
         self._compress = compress
-        self._block = bytearray()
+        self._block: list[bytes] = []
         self._size_bytes = 0
+        self._written_bytes = 0  #: of these, the ones before the block
         self._checksum = 0
         self._digest_at = target.tell() + len(_HEADER)
         target.write(_HEADER + bytes(DIGEST_BYTES))
+        self._offset = target.tell()
 
     def write(self, data: bytes) -> None:
         """Adds uncompressed bytes, and writes a block when enough have come together."""
-        self._block += data
+        self._block.append(data)
         self._size_bytes += len(data)
-        if len(self._block) >= BLOCK_BYTES:
+        if self._size_bytes - self._written_bytes >= BLOCK_BYTES:
             self.end_block()
 
     def mark(self) -> Callable[[], None]:
         """Returns a function that rolls the output back to its present state, such as after a failed read of a file."""
-        block, block_bytes = self._block, len(self._block)
-        offset, size_bytes, checksum = self._target.tell(), self._size_bytes, self._checksum
+        block, count = self._block, len(self._block)
+        offset, size_bytes, written_bytes, checksum = (
+            self._offset,
+            self._size_bytes,
+            self._written_bytes,
+            self._checksum,
+        )
 
         def take_back() -> None:
             """Drops all that was written since `mark` was called, both from the target and from the buffer."""
             if self._size_bytes != size_bytes:
                 self._target.seek(offset)
                 self._target.truncate(offset)
-                self._block, self._size_bytes, self._checksum = block[:block_bytes], size_bytes, checksum
+                self._block, self._offset, self._checksum = block[:count], offset, checksum
+                self._size_bytes, self._written_bytes = size_bytes, written_bytes
 
         return take_back
 
     def end_block(self, flush: int = zlib.Z_SYNC_FLUSH) -> None:
         """Writes the buffered bytes as one block, so that later bytes are compressed independently of them."""
-        block, self._block = self._block, bytearray()
+        block, self._block = b"".join(self._block), []
         self._checksum = zlib.crc32(block, self._checksum)
         deflate = zlib.compressobj(1 if self._shrinks(block) else 0, wbits=_RAW_DEFLATE)
         self._target.write(deflate.compress(block))
         self._target.write(deflate.flush(flush))
+        self._offset, self._written_bytes = self._target.tell(), self._size_bytes
         if self._progress is not None:
             self._progress(self._size_bytes)
 
@@ -81,7 +90,7 @@ class GzipBlocks:
         self._target.write(digest)
         self._target.seek(end)
 
-    def _shrinks(self, block: bytearray) -> bool:
+    def _shrinks(self, block: bytes) -> bool:
         """Returns whether a block is worth compressing, judged by a sample from its middle."""
         middle = len(block) // 2
         sample = block[middle : middle + _SAMPLE_BYTES]

@@ -102,7 +102,7 @@ class FileData:
     def pieces(self) -> Iterator[bytes]:
         """Yields all bytes from the beginning."""
         self.position = 0
-        while piece := self.read(PIECE_BYTES):
+        while self.position < self.size_bytes and (piece := self.read(PIECE_BYTES)):
             yield piece
 
     def write(self, data: bytes, *, makes_holes: bool = True) -> None:

@@ -19,11 +19,11 @@ from typing import IO, NamedTuple
 from blake3 import blake3
 
 from depalma.errors import ArchiveError
-from depalma.files import archive, links, names, walker
+from depalma.files import archive, links, names, tar_headers, walker
 from depalma.files.archive import Limits
 from depalma.files.globs import matches
 from depalma.files.gzip_blocks import BLOCK_BYTES, GzipBlocks
-from depalma.files.sparse import FileData
+from depalma.files.sparse import Extents, FileData
 from depalma.files.walker import Found
 from depalma.model.checkpoints import OUTPUTS_DIRECTORY
 from depalma.model.names import normalised
@@ -33,6 +33,8 @@ from depalma.model.path_claims import OWN_DIRECTORY
 LIMITS = Limits(size_bytes=1 << 60, members=1 << 40, ratio=2000, depth=names.MAX_DEPTH, plain=False)
 #: Writes through a memory map update the time of a file only after each write-back, which Linux does twice a minute.
 _RECENT_S = 60.0
+#: A block ends before one name in so many. A new or resized file then shifts only the bytes of its own block.
+_NAMES_IN_BLOCK = 128
 _REMEDY = "let the task remove such files, or replace links by copies (cp -L), before it saves or ends"
 _WILDCARDS = frozenset("*?[")
 
@@ -47,6 +49,16 @@ class Aliased(NamedTuple):
 Source = Path | Found | Aliased
 #: A path in the archive, and what is there.
 Member = tuple[str, Source]
+#: What `hash_of` gives for some files, by their names.
+Hashes = dict[str, bytes]
+
+
+def hash_of(extents: Extents, pieces: Iterable[bytes]) -> bytes:
+    """Hashes a file's data together with its extents, so that the holes of a sparse file need not be read."""
+    digest = blake3(repr(extents).encode())
+    for piece in pieces:
+        digest.update(piece)
+    return digest.digest()
 
 
 def write_archive(
@@ -58,8 +70,8 @@ def write_archive(
     compact: bool = False,
     rereads_recent: bool = False,
     progress: Callable[[int], object] | None = None,
-) -> None:
-    """Writes an archive to a seekable file. Equal members give equal bytes.
+) -> Hashes:
+    """Writes an archive to a seekable file, and returns the hashes of its files. Equal members give equal bytes.
 
     `within` and `compact` are for `walker.read_file`. With `rereads_recent`, a file that was modified lately is read
     twice, to notice writes that do not show in its time. A file that keeps changing is an error.
@@ -76,6 +88,7 @@ def write_archive(
             raise ArchiveError(f"{name!r} {error}") from error
     packed.write(bytes(2 * tarfile.BLOCKSIZE))  # the end of a tar archive
     packed.finish(packer.contents.digest())
+    return packer.hashes
 
 
 class _Packer:
@@ -89,6 +102,7 @@ class _Packer:
         self._first_names: dict[tuple[int, ...], str] = {}  #: of the files that have several, by inode
         #: Of all members: their names, kinds and bytes, and whether they may be executed. Times do not count.
         self.contents = blake3()
+        self.hashes: Hashes = {}
 
     def add(self, name: str, source: Source) -> None:
         """Writes one file, directory or link to the archive. A file that changes meanwhile is read again.
@@ -99,27 +113,29 @@ class _Packer:
         if isinstance(source, Aliased):
             source, headers[archive.ALIAS_HEADER] = source
         found = source if isinstance(source, Found) else walker.look_at(name, str(source))
+        if zlib.crc32(name.encode(errors="replace")) % _NAMES_IN_BLOCK == 0:
+            self._packed.end_block()
         if found.link or found.is_directory:
-            self._add_header(
-                name, found.status, headers, tarfile.SYMTYPE if found.link else tarfile.DIRTYPE, found.link
-            )
+            kind = tarfile.SYMTYPE if found.link else tarfile.DIRTYPE
+            self.contents.update(self._add_header(name, found.status, headers, kind, found.link))
             return
-        take_back, contents = self._packed.mark(), self.contents
+        take_back = self._packed.mark()
 
-        def read(status: os.stat_result, data: FileData) -> os.stat_result:
+        def read(status: os.stat_result, data: FileData) -> tuple[os.stat_result, bytes]:
             """Writes the file to the archive. `read_file` calls this again if the file has changed meanwhile."""
             take_back()  # what an earlier try has written
-            self.contents = contents.copy()
-            self._add_file(name, status, dict(headers), data)
-            return status
+            return status, self._add_file(name, status, dict(headers), data)
 
         may_grow = name.startswith(f"{OUTPUTS_DIRECTORY}/")  # A log of a running task never stands still.
-        status = walker.read_file(found.path, read, compact=self._compact, within=self._within, may_grow=may_grow)
+        status, facts = walker.read_file(
+            found.path, read, compact=self._compact, within=self._within, may_grow=may_grow
+        )
+        self.contents.update(facts + self.hashes[name])
         if inode := walker.shared_inode(status):
             self._first_names.setdefault(inode, name)
 
-    def _add_file(self, name: str, status: os.stat_result, headers: dict[str, str], data: FileData) -> None:
-        """Writes the header and the contents of a regular file.
+    def _add_file(self, name: str, status: os.stat_result, headers: dict[str, str], data: FileData) -> bytes:
+        """Writes the header and the contents of a regular file, and notes its hash. Returns as `_add_header` does.
 
         A further hard link to a large file has no contents in a compact archive. Otherwise it has them, and a header
         that names the first link.
@@ -127,34 +143,33 @@ class _Packer:
         inode = walker.shared_inode(status)
         if inode and (first_name := self._first_names.get(inode)):
             if self._compact and data.size_bytes >= walker.COMPACT_FROM_BYTES:
-                self._add_header(name, status, headers, tarfile.LNKTYPE, first_name)
-                return
+                self.hashes[name] = self.hashes[first_name]
+                return self._add_header(name, status, headers, tarfile.LNKTYPE, first_name)
             headers[archive.SAME_FILE_HEADER] = first_name
         if data.skips_holes:  # This is version 0.1 of GNU tar's format for sparse files.
             headers["GNU.sparse.size"] = str(status.st_size)
             headers["GNU.sparse.numblocks"] = str(len(data.extents))
             headers["GNU.sparse.map"] = ",".join(f"{offset},{length}" for offset, length in data.extents)
-        self._add_header(name, status, headers, tarfile.REGTYPE, size_bytes=data.size_bytes)
+        facts = self._add_header(name, status, headers, tarfile.REGTYPE, size_bytes=data.size_bytes)
         if data.size_bytes >= BLOCK_BYTES:
             self._packed.end_block()  # so that the file has the same blocks wherever it is in an archive
-        self._add_contents(data, reads_twice=self._rereads_recent and status.st_mtime > time.time() - _RECENT_S)
+        self.hashes[name] = digest = hash_of(data.extents, self._written(data))
+        # Writes through a memory map may not show in the file's time.
+        reads_twice = self._rereads_recent and status.st_mtime > time.time() - _RECENT_S
+        if reads_twice and hash_of(data.extents, data.pieces()) != digest:
+            raise walker.Changed
+        return facts
 
-    def _add_contents(self, data: FileData, *, reads_twice: bool) -> None:
-        """Writes a file's bytes and tar's padding. Raises `walker.Changed` if the file has shrunk meanwhile.
-
-        With `reads_twice`, it also raises that if a second read differs: writes through a memory map may not show in
-        the file's time.
-        """
-        size_bytes, checksums = 0, []
+    def _written(self, data: FileData) -> Iterator[bytes]:
+        """Writes and yields a file's bytes, and then pads them. Raises `walker.Changed` if the file has shrunk."""
+        size_bytes = 0
         for piece in data.pieces():
             self._packed.write(piece)
-            self.contents.update(piece)
             size_bytes += len(piece)
-            if reads_twice:
-                checksums.append(zlib.crc32(piece))
-        if size_bytes != data.size_bytes or (reads_twice and checksums != list(map(zlib.crc32, data.pieces()))):
+            yield piece
+        if size_bytes != data.size_bytes:
             raise walker.Changed
-        self._packed.write(bytes(-size_bytes % tarfile.BLOCKSIZE))
+        self._packed.write(tar_headers.padding(size_bytes))
 
     def _add_header(
         self,
@@ -164,17 +179,17 @@ class _Packer:
         kind: bytes,
         link: str = "",
         size_bytes: int = 0,
-    ) -> None:
-        """Writes the PAX header of a member, with its mode and its modification time in nanoseconds."""
-        info = tarfile.TarInfo(name)
-        info.type, info.linkname, info.size, info.mode = kind, link, size_bytes, walker.mode_of(status)
-        self.contents.update(ascii((name, kind, link, size_bytes, info.mode & 0o100, headers)).encode())
+    ) -> bytes:
+        """Writes the header of a member, with its time in nanoseconds. Returns what of it counts for `contents`."""
+        mode = walker.mode_of(status)
+        facts = ascii((name, kind, link, size_bytes, mode & 0o100, headers)).encode()
         # A job's script is written anew for each submission. Without times, equal scripts are stored only once.
         if name.partition("/")[0] != OWN_DIRECTORY:
             seconds, nanoseconds = divmod(abs(status.st_mtime_ns), 10**9)
             headers["mtime"] = f"{'-' if status.st_mtime_ns < 0 else ''}{seconds}.{nanoseconds:09}"
-        info.pax_headers = headers
-        self._packed.write(info.tobuf(tarfile.PAX_FORMAT))
+        stored_name = f"{name}/" if kind == tarfile.DIRTYPE else name
+        self._packed.write(tar_headers.header(stored_name, kind, mode, size_bytes, link, headers))
+        return facts
 
 
 # ---------------------------------------------------------------- inputs

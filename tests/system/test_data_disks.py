@@ -169,6 +169,6 @@ def test_a_checkpoint_is_refused_before_its_archive_fills_the_disk(tmp_path: Pat
     directory = CheckpointDirectory(str(tmp_path), "state")
 
     with pytest.raises(CheckpointFailed, match="free to pack it"):
-        directory.pack(directory.listing(), {}, tmp_path / "disk/archive")
+        directory.pack(directory.survey(), {}, tmp_path / "disk/archive", known={})
 
     assert os.listdir(tmp_path / "disk") == []

@@ -15,7 +15,7 @@ from functools import cache, partial
 from msgspec.structs import replace
 
 from depalma.agent.attempt_listener import AttemptListener, Running
-from depalma.agent.checkpoints.directory import CheckpointDirectory, Listing, NotReady
+from depalma.agent.checkpoints.directory import CheckpointDirectory, Listing, NotReady, Survey
 from depalma.agent.checkpoints.open_files import open_for_writing
 from depalma.agent.checkpoints.version_store import VersionStore
 from depalma.agent.core.agent_core import AgentCore
@@ -95,36 +95,37 @@ class Committer(AttemptListener):
         try:
             directory = await self._directory(attempt, has_ended=True)
             # A finished program may have deleted its checkpoint.
-            files = await asyncio.to_thread(directory.listing) if directory.exists() else frozenset()
-            if await self._is_needless(attempt, directory, files):
+            survey = await asyncio.to_thread(directory.survey) if directory.exists() else None
+            if await self._is_needless(attempt, directory, survey or Survey()):
                 self._staging.note_verified(ref)
                 return ""
             # A rank without files of its own has nothing that a signal could have cut.
-            origin = EXIT if attempt.follows_rank_0 and not files else attempt.exit_version
-            await self._make_version(attempt, _checkpoint(origin, _now_ns()))
+            origin = EXIT if attempt.follows_rank_0 and not (survey and survey.files) else attempt.exit_version
+            await self._make_version(attempt, _checkpoint(origin, _now_ns()), survey)
         except CheckpointFailed as error:
             return printable(str(error))
         finally:
             self._runner.emit(WarnUser(ref, AWAITS_ROOM, ""))
         return ""
 
-    async def _is_needless(self, attempt: LocalAttempt, directory: CheckpointDirectory, files: Listing) -> bool:
+    async def _is_needless(self, attempt: LocalAttempt, directory: CheckpointDirectory, survey: Survey) -> bool:
         """Returns whether an attempt that has finished, or was killed, has saved nothing since its last version."""
         has_finished = self._core.uploading[attempt.ref].outcome == "succeeded"
         is_awaited = attempt.follows_rank_0 or (bool(attempt.argument.gang) and not attempt.job.spec.hosts)
         if is_awaited or not (has_finished or attempt.exit_version == SIGNAL):
             return False
         if attempt.job.spec.hosts > 1 and directory.exists():  # The other ranks may have saved.
-            return not files and self._staging.has_committed_files(attempt.ref)
-        if not files:
+            return not survey.files and self._staging.has_committed_files(attempt.ref)
+        if not survey.files:
             return True
-        is_committed = await asyncio.to_thread(self._staging.is_committed, attempt.ref, directory, files)
-        return is_committed and not await asyncio.to_thread(self._staging.has_new_modes, attempt.ref, directory)
+        if self._staging.has_new_modes(attempt.ref, survey.modes):
+            return False
+        return await asyncio.to_thread(self._staging.is_committed, attempt.ref, directory, survey.files)
 
     async def at_interval(self, attempt: LocalAttempt) -> bool:
         """Makes a version unless the files are unchanged, and returns whether it did. Errors: CheckpointFailed."""
         commits, directory = self._commits[attempt.ref], await self._directory(attempt)
-        files = await asyncio.to_thread(directory.listing)
+        files = (await asyncio.to_thread(directory.survey)).files
         if self._staging.looks_committed(attempt.ref, directory.name, files):
             if time.monotonic() < commits.compare_at_s:  # Contents are compared once in an interval.
                 return False
@@ -159,7 +160,7 @@ class Committer(AttemptListener):
     async def files_of(self, attempt: LocalAttempt) -> Listing:
         """Returns the files that a running attempt has in its checkpoint directory. Errors: CheckpointFailed."""
         directory = await self._directory(attempt)
-        return await asyncio.to_thread(directory.listing) if directory.exists() else frozenset()
+        return (await asyncio.to_thread(directory.survey)).files if directory.exists() else frozenset()
 
     def runs(self, attempt: LocalAttempt) -> bool:
         """Returns whether an attempt is running and still has its scratch directory, which a later task may reuse."""
@@ -171,19 +172,25 @@ class Committer(AttemptListener):
         self._runner.emit(WarnUser(attempt.ref, _NOT_COMMITTED, text))
 
     async def _make_version(
-        self, attempt: LocalAttempt, checkpoint: Checkpoint, *, is_for_rank_0: bool = False
+        self,
+        attempt: LocalAttempt,
+        checkpoint: Checkpoint,
+        survey: Survey | None = None,
+        *,
+        is_for_rank_0: bool = False,
     ) -> Checkpoint:
         """Packs an attempt's state, and waits until the leader has recorded it. Errors: CheckpointFailed.
 
         `checkpoint` says how and when it was taken, and is returned with the archive. With `is_for_rank_0`, that is
-        only uploaded.
+        only uploaded. A `survey` of an ended attempt's directory spares a walk.
         """
         ref, spec, has_ended = attempt.ref, attempt.job.spec, checkpoint.at_exit
         archive = self._runner.root / "blobs" / "out" / f"{name_of(ref)}.checkpoint"
         async with self._commits[ref].one_at_a_time:
             directory = await self._directory(attempt, has_ended=has_ended)
             is_gone = attempt.follows_rank_0 and not directory.exists()
-            files = frozenset() if is_gone else await asyncio.to_thread(directory.listing)
+            survey = survey or (Survey() if is_gone else await asyncio.to_thread(directory.survey))
+            files = survey.files
             if checkpoint.origin == INTERVAL:
                 await self._check_closed(attempt, directory)
             if spec.image and spec.outputs and not has_ended:
@@ -200,7 +207,8 @@ class Committer(AttemptListener):
                 if is_gone or (attempt.follows_rank_0 and not (files or outputs)):
                     await self._store.store(attempt, checkpoint, None if is_for_rank_0 else ())
                     return checkpoint
-                packed = await asyncio.to_thread(directory.pack, files, outputs, archive, has_ended=has_ended)
+                known = None if has_ended else await asyncio.to_thread(self._staging.known_hashes, ref, files)
+                hashes = await asyncio.to_thread(directory.pack, survey, outputs, archive, known=known)
                 if not has_ended and not self.runs(attempt):  # the scratch directory may be the next task's by now
                     raise CheckpointFailed("the task has ended")
                 async with self._store.holding(attempt, archive) as (digest, size_bytes):
@@ -215,7 +223,7 @@ class Committer(AttemptListener):
                     archive.unlink()
             # What another rank leaves at a bad end may become no version, so its host keeps these files too.
             if not (is_for_rank_0 or (attempt.follows_rank_0 and checkpoint.origin == SIGNAL)):
-                self._staging.note_committed(ref, directory.name, files, packed.hashes, packed.modes)
+                self._staging.note_committed(ref, directory.name, survey, hashes)
                 self.warn(attempt, "")
             return checkpoint
 

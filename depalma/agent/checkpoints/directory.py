@@ -10,17 +10,17 @@ import os
 import re
 import shutil
 import stat
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from depalma.agent.directory.agent_directory import opened_directory
 from depalma.agent.monitor.stray_files import SCRATCH_NAME
 from depalma.agent.scratch import content_hashes, scratch_walk
-from depalma.agent.scratch.content_hashes import Hashes
 from depalma.agent.scratch.scratch_layout import leads_out
 from depalma.errors import ArchiveError, CheckpointFailed
 from depalma.files import sparse, task_files
+from depalma.files.task_files import Hashes
 from depalma.files.walker import Found
 from depalma.model.checkpoints import OUTPUTS_DIRECTORY
 
@@ -42,11 +42,12 @@ Listing = frozenset[FileState]
 Modes = frozenset[tuple[str, int]]
 
 
-class Packed(NamedTuple):
-    """What has gone into an archive."""
+class Survey(NamedTuple):
+    """What one walk has found in a checkpoint directory. The paths of the entries are no longer valid."""
 
-    hashes: Hashes  #: empty if the task has ended, since its files cannot change any more
-    modes: Modes
+    entries: Sequence[Found] = ()
+    files: Listing = frozenset()
+    modes: Modes = frozenset()
 
 
 class NotReady(CheckpointFailed):
@@ -62,50 +63,54 @@ class CheckpointDirectory(NamedTuple):
     was_given: Callable[[Found], bool] = lambda _: False
     has_foreign_files: bool = False  #: another rank's archive holds the given files
 
-    def listing(self) -> Listing:
-        """Returns the name, size, time and inode of each file in the checkpoint directory."""
+    def survey(self) -> Survey:
+        """Lists the checkpoint directory."""
         with self._opened() as path:
-            return _listing(self._entries(path))
+            entries = list(self._entries(path))
+        return Survey(entries, listing_of(entries), modes_of(entries))
 
     def exists(self) -> bool:
         """Returns whether the task has left anything in the place of the directory."""
         return os.path.lexists(f"{self.scratch}/{self.name}")
-
-    def modes(self) -> Modes:
-        """Returns what a listing lacks: the subdirectories, and the permissions."""
-        with self._opened() as path:
-            return modes_of(self._entries(path))
 
     def changed_contents(self, hashes: Hashes) -> set[str]:
         """Returns the hashed files that have changed or are gone. It reads all of them."""
         with self._opened() as path:
             return content_hashes.changed(hashes, scratch_walk.readable(path))
 
-    def pack(self, expected: Listing, outputs: dict[str, Found], target: Path, *, has_ended: bool = False) -> Packed:
-        """Packs the directory into `target`, and raises NotReady if its files differ from `expected` afterwards.
+    def pack(self, survey: Survey, outputs: dict[str, Found], target: Path, *, known: Hashes | None) -> Hashes:
+        """Packs what a survey has found into `target`, and returns the hashes. Raises NotReady if files change.
 
         The task's `outputs` go into the same archive, as they are.
-        With `has_ended` the task cannot write any more, so contents are not hashed to detect concurrent writes.
+
+        The other files have to be from one moment, and times do not show every write. So each has to give the same hash
+        in two readings, with a moment between them that is the same for all. The hashes that are `known` from an
+        earlier version count as first readings. If `known` is None, the task has ended, and one reading is enough.
         """
         as_the_task_sees_it = rf"/.*/scratch/\w+(/{SCRATCH_NAME})?/{re.escape(self.name)}"
         with self._opened() as path:
             try:
-                modes = modes_of(self._entries(path))
-                files = task_files.Outputs(path, self._entries(path), as_the_task_sees_it)
+                files = task_files.Outputs(path, survey.entries, as_the_task_sees_it)
                 files.add_all()
                 files.check_whole()
                 members = files.members | {f"{OUTPUTS_DIRECTORY}/{name}": found for name, found in outputs.items()}
                 _check_room(members.values(), target.parent)
-                hashes = {} if has_ended else content_hashes.of_files(self._entries(path))
+                if known is not None:
+                    known = known | content_hashes.of_files(one for one in self._entries(path) if one.name not in known)
                 with open(target, "wb") as file:  # It is not compressed, since the task waits.
                     within = os.path.realpath(self.scratch)
-                    task_files.write_archive(members.items(), file, within, compress=False, compact=True)
-                if rewritten := content_hashes.changed(hashes, scratch_walk.readable(path)):
+                    packed = task_files.write_archive(members.items(), file, within, compress=False, compact=True)
+                if known is None:
+                    return {}  # Nothing needs to be compared later.
+                hashes = {name: digest for name, digest in packed.items() if members[name] is files.members.get(name)}
+                # A file may have changed long ago and kept its time. Then the archive was the first reading of all.
+                is_confirmed = hashes.items() <= known.items()
+                if not is_confirmed and (rewritten := content_hashes.changed(hashes, self._entries(path))):
                     raise NotReady(f"{min(rewritten)!r} changed while it was read")
-                return Packed(hashes, modes)
+                return hashes
             finally:
                 # This also replaces an error from above, whose real cause is then the file that changed meanwhile.
-                if changed := _listing(self._entries(path)) ^ expected:
+                if changed := listing_of(self._entries(path)) ^ survey.files:
                     raise NotReady(f"{min(changed).name!r} changed while it was read")
 
     def _entries(self, path: str) -> Iterator[Found]:
@@ -133,7 +138,8 @@ class CheckpointDirectory(NamedTuple):
                 raise CheckpointFailed(f"it cannot be packed on this host: {error.strerror or error}") from error
 
 
-def _listing(entries: Iterable[Found]) -> Listing:
+def listing_of(entries: Iterable[Found]) -> Listing:
+    """Returns the states of the files and links among some entries."""
     return frozenset(
         FileState(entry.name, entry.status.st_size, entry.status.st_mtime_ns, entry.status.st_ino)
         for entry in entries

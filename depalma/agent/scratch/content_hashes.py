@@ -12,11 +12,8 @@ from collections.abc import Iterable
 
 from depalma.files import walker
 from depalma.files.sparse import FileData
+from depalma.files.task_files import Hashes, hash_of
 from depalma.files.walker import Found
-from depalma.model.manifests import chunk_hash
-
-#: By the names of the files.
-Hashes = dict[str, bytes]
 
 
 def of_files(entries: Iterable[Found]) -> Hashes:
@@ -43,5 +40,4 @@ def changed(before: Hashes, entries: Iterable[Found]) -> set[str]:
 
 
 def _hash(_: os.stat_result, data: FileData) -> bytes:
-    """Hashes a file's data together with its extents, so that the holes of a sparse file need not be read."""
-    return chunk_hash(b"".join([repr(data.extents).encode(), *map(chunk_hash, data.pieces())]))
+    return hash_of(data.extents, data.pieces())

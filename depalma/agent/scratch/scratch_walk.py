@@ -49,8 +49,11 @@ def is_leaf(found: Found) -> bool:
 
 def readable(path: str) -> Iterator[Found]:
     """Walks a directory that is to be packed, and lets the owner read whatever the task has made unreadable."""
+    user = os.getuid()
     for found in walk(path, os.path.realpath(path), stat.S_IRUSR | stat.S_IXUSR):
-        if stat.S_ISREG(found.status.st_mode) and not os.access(found.path, os.R_OK) and _stays_locked(found.path):
+        mode = found.status.st_mode
+        may_be_locked = stat.S_ISREG(mode) and not (mode & stat.S_IRUSR and found.status.st_uid == user)
+        if may_be_locked and not os.access(found.path, os.R_OK) and _stays_locked(found.path):
             yield found._replace(problem="a file that the agent may not read")
         else:
             yield found

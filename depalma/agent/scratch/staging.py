@@ -24,15 +24,15 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from depalma.agent.checkpoints.directory import CheckpointDirectory, FileState, Modes, modes_of
+from depalma.agent.checkpoints.directory import CheckpointDirectory, FileState, Modes, Survey, listing_of, modes_of
 from depalma.agent.directory.agent_directory import remove_recursively
 from depalma.agent.leftovers import leftover_files, live_files
 from depalma.agent.monitor import scratch_links
 from depalma.agent.monitor.stray_files import SCRATCH_NAME
 from depalma.agent.scratch import content_hashes, scratch_walk
-from depalma.agent.scratch.content_hashes import Hashes
 from depalma.agent.scratch.scratch_layout import InputFiles, ScratchLayout, remove_entry, restore_links
 from depalma.files import merging, task_files, walker
+from depalma.files.task_files import Hashes
 from depalma.files.walker import Found
 from depalma.model import AttemptRef
 from depalma.model.checkpoints import OUTPUTS_DIRECTORY
@@ -159,11 +159,10 @@ class StagingDirectory:
                 if (outputs := unpacked / OUTPUTS_DIRECTORY).is_dir() and not outputs.is_symlink():
                     merging.add_newer(outputs, scratch)  # They are no inputs, and so stay among the task's outputs.
                 merging.add_newer(unpacked, target)
-            is_given = self.was_given(ref)
-            files = [found for found in walker.walk(str(target), prefix=f"{name}/") if not is_given(found)]
-            versions = {_version(found) for found in files if not found.is_directory}
-            hashes = content_hashes.of_files(found._replace(name=found.name[len(name) + 1 :]) for found in files)
-            self._committed[ref] = _Committed(name, versions, hashes, modes_of(walker.walk(str(target))))
+            is_given, entries = self.was_given(ref), list(walker.walk(str(target)))
+            files = [found for found in entries if not is_given(found._replace(name=f"{name}/{found.name}"))]
+            versions = _versions(name, listing_of(files))
+            self._committed[ref] = _Committed(name, versions, content_hashes.of_files(files), modes_of(entries))
             restore_links(former, target, is_own=with_outputs)
 
     def _add_given(self, ref: AttemptRef, entries: Iterable[Found]) -> None:
@@ -190,11 +189,15 @@ class StagingDirectory:
         outputs.check_whole()
         return {name: found for name, found in outputs.members.items() if not f"{name}/".startswith(f"{checkpoint}/")}
 
-    def note_committed(
-        self, ref: AttemptRef, name: str, files: Iterable[FileState], hashes: Hashes, modes: Modes
-    ) -> None:
+    def note_committed(self, ref: AttemptRef, name: str, survey: Survey, hashes: Hashes) -> None:
         """Notes the files of the last checkpoint, which need not be kept as leftover files. Does not block."""
-        self._committed[ref] = _Committed(name, _versions(name, files), hashes, modes)
+        self._committed[ref] = _Committed(name, _versions(name, survey.files), hashes, survey.modes)
+
+    def known_hashes(self, ref: AttemptRef, files: Iterable[FileState]) -> Hashes:
+        """Returns the hashes that the last checkpoint has for those of these files that look unchanged."""
+        last = self._committed.get(ref, _NOTHING_COMMITTED)
+        unchanged = (name for name, *rest in files if (f"{last.directory}/{name}", *rest) in last.versions)
+        return {name: last.hashes[name] for name in unchanged if name in last.hashes}
 
     def note_changed(self, ref: AttemptRef) -> None:
         """Makes all files count as changed, which spares further comparisons. Does not block."""
@@ -218,9 +221,9 @@ class StagingDirectory:
         hashes = self._committed.get(ref, _NOTHING_COMMITTED).hashes
         return self.looks_committed(ref, directory.name, files) and not directory.changed_contents(hashes)
 
-    def has_new_modes(self, ref: AttemptRef, directory: CheckpointDirectory) -> bool:
-        """Returns whether subdirectories or modes differ from the last checkpoint's. Errors: CheckpointFailed."""
-        return directory.modes() != self._committed.get(ref, _NOTHING_COMMITTED).modes
+    def has_new_modes(self, ref: AttemptRef, modes: Modes) -> bool:
+        """Returns whether subdirectories or modes differ from the last checkpoint's. Does not block."""
+        return modes != self._committed.get(ref, _NOTHING_COMMITTED).modes
 
     def ended(self, ref: AttemptRef) -> Path:
         """Returns the scratch directory of an attempt that has ended."""

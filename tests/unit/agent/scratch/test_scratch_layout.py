@@ -110,4 +110,4 @@ def test_a_directory_with_only_a_data_set_is_empty(tmp_path: Path) -> None:
     staging = StagingDirectory(tmp_path)
     staging.place_files(InputFiles(data_sets={BASE: ("base", tmp_path / "tree")}, checkpoint="ckpt"), REF)
 
-    assert not CheckpointDirectory(str(tmp_path / SCRATCH), "ckpt", staging.was_given(REF)).listing()
+    assert not CheckpointDirectory(str(tmp_path / SCRATCH), "ckpt", staging.was_given(REF)).survey().files

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import mmap
+import os
 import shutil
 import threading
+from collections import Counter
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -12,7 +15,8 @@ import pytest
 from depalma.agent.checkpoints.directory import CheckpointDirectory, NotReady
 from depalma.agent.scratch.scratch_layout import InputFiles
 from depalma.agent.scratch.staging import StagingDirectory
-from depalma.files import archive, task_files
+from depalma.files import archive, task_files, walker
+from depalma.model.checkpoints import OUTPUTS_DIRECTORY
 from depalma.model.protocol import JobOutput
 from depalma.model.task_parts import Part
 from depalma.model.working_directory import DirectoryReport
@@ -109,18 +113,85 @@ def test_an_input_that_is_rewritten_with_its_old_size_and_time_is_kept(tmp_path:
     assert staging.keep_rest(ref, DirectoryReport()).files == 1
 
 
-def test_a_write_through_a_memory_map_during_a_commit_is_noticed(tmp_path: Path) -> None:
-    write_files(tmp_path / "state", {"weights": bytes(4096)})
-    directory = CheckpointDirectory(str(tmp_path), "state")
-    write_archive = task_files.write_archive
-    with open(tmp_path / "state/weights", "rb+") as file, mmap.mmap(file.fileno(), 0) as weights:
-        weights[0] = 1
+class Commits:
+    """Commits the directory `state` of a running attempt, and counts how often each file is read."""
 
-        def write_meanwhile(*arguments: object, **options: object) -> None:
-            write_archive(*arguments, **options)
-            weights[0] = 2
+    def __init__(self, scratch: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.after_reading: Callable[[str], object] = lambda _: None
+        self.readings: Counter[str] = Counter()
+        self._scratch, self._staging = scratch, StagingDirectory(scratch)
+        read_file = walker.read_file
 
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(task_files, "write_archive", write_meanwhile)
-            with pytest.raises(NotReady, match="'weights' changed while it was read"):
-                directory.pack(directory.listing(), {}, tmp_path / "archive")
+        def counted(path: str, *arguments: object, **options: object) -> object:
+            result = read_file(path, *arguments, **options)
+            self.readings[Path(path).name] += 1
+            self.after_reading(Path(path).name)
+            return result
+
+        monkeypatch.setattr(walker, "read_file", counted)
+
+    def commit(self) -> dict[str, bytes]:
+        """Returns the files of the version."""
+        self.readings.clear()
+        directory, ref, packed = CheckpointDirectory(str(self._scratch), "state"), (1, 0, 1), self._scratch / "archive"
+        survey = directory.survey()
+        hashes = directory.pack(survey, {}, packed, known=self._staging.known_hashes(ref, survey.files))
+        self._staging.note_committed(ref, "state", survey, hashes)
+        return {name: b"".join(pieces) for name, _, pieces in archive.files_in(packed, task_files.LIMITS)}
+
+
+def test_a_further_commit_reads_only_the_changed_files_twice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    commits = Commits(tmp_path, monkeypatch)
+    write_files(tmp_path / "state", {"changed": b"1", "same": b"2"})
+    commits.commit()
+    assert commits.readings == {"changed": 2, "same": 2}
+    write_files(tmp_path / "state", {"changed": b"11", "new": b"3"})
+
+    assert commits.commit() == {"changed": b"11", "new": b"3", "same": b"2"}
+    assert commits.readings == {"changed": 2, "new": 2, "same": 1}
+
+
+def test_a_file_that_has_kept_its_size_and_time_is_committed_anew(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    commits, state = Commits(tmp_path, monkeypatch), write_files(tmp_path / "state", {"a": b"old"})
+    commits.commit()
+    before = (state / "a").stat()
+    (state / "a").write_bytes(b"new")
+    os.utime(state / "a", ns=(before.st_atime_ns, before.st_mtime_ns))
+
+    assert commits.commit() == {"a": b"new"}
+
+
+@pytest.mark.parametrize(("earlier_commits", "readings"), [(0, 2), (1, 1)])
+def test_a_save_through_memory_maps_during_a_commit_is_noticed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, earlier_commits: int, readings: int
+) -> None:
+    """The archive would have the old `a` and the new `b`."""
+    commits, state = Commits(tmp_path, monkeypatch), write_files(tmp_path / "state", {"a": b"0", "b": b"0"})
+    with (
+        open(state / "a", "rb+") as one,
+        open(state / "b", "rb+") as other,
+        mmap.mmap(one.fileno(), 0) as a,
+        mmap.mmap(other.fileno(), 0) as b,
+    ):
+        a[0] = b[0] = 1  # Further writes to these pages do not change the times of the files.
+        for _ in range(earlier_commits):
+            commits.commit()
+
+        def save(name: str) -> None:
+            if (name, commits.readings[name]) == ("a", readings):
+                a[0] = b[0] = 2
+
+        commits.after_reading = save
+        with pytest.raises(NotReady, match="'a' changed while it was read"):
+            commits.commit()
+
+
+def test_a_whole_version_can_seed_the_checkpoint_of_a_task_with_the_same_outputs(tmp_path: Path) -> None:
+    write_files(tmp_path, {"log": b"new", f"state/{OUTPUTS_DIRECTORY}/log": b"old"})
+    directory, outputs = CheckpointDirectory(str(tmp_path), "state"), {"log": walker.look_at("log", f"{tmp_path}/log")}
+
+    directory.pack(directory.survey(), outputs, tmp_path / "archive", known={})
+
+    assert [b"".join(data) for _, _, data in archive.files_in(tmp_path / "archive", task_files.LIMITS)] == [b"new"]

@@ -96,7 +96,7 @@ with tempfile.TemporaryDirectory(dir="/tmp") as name:
         if way == "outputs":
             archive = staging.pack_outputs((1, 0, 1), ("state",))
         else:
-            checkpoint.pack(checkpoint.listing(), {}, archive)
+            checkpoint.pack(checkpoint.survey(), {}, archive, known={})
         task_files.unpack(archive, root / way)
         print(next((root / way).rglob("model")).read_text())
 """
