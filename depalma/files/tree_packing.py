@@ -6,8 +6,10 @@ file: for files of 1 KB, the manifest alone is 3.6 % of the data (ADR 0044). So 
 small ones are packed, and a new version keeps the old packs and adds a layer with the changes.
 
 Files are hashed first, and those parts that the cluster lacks are read again when they are sent. A file may change in
-between, so what is read again is checked against its hash. A cache in `~/.cache/depalma/trees` remembers the hashes, so
-unchanged files are not read at all. It does not trust a file whose times may yet miss a write.
+between, so what is read again is checked against its hash. A cache in `~/.cache/depalma/trees` remembers the hashes of
+packs and the entries of the last version. Data is always read, since a write need not show in any time of its file.
+Only for projects and packages, which are looked at for each submission, the cache also spares the files whose times are
+unchanged, unless these times may yet miss a write.
 """
 
 from __future__ import annotations
@@ -127,8 +129,9 @@ class TreePacker:
         self._settled_before_ns = time.time_ns() - _SETTLED_NS  #: hashes of files changed later are not reused
         self._cache_file = _cache_directory() / chunk_hash(os.fsencode(f"{purpose} {self._root}")).hex()[:32]
         self._cache = _load(self._cache_file)
+        self._goes_by_times = purpose in ("snapshot", "packages")
         #: The entries of the last run, from the cache, and those that `add` has added in this one; both by name.
-        self._known = {hashed.entry.name: hashed for hashed in self._cache.files}
+        self._known = {hashed.entry.name: hashed for hashed in self._cache.files if self._goes_by_times}
         self._hashed: dict[str, _Hashed] = {}
         self._by_inode: dict[tuple[int, ...], _Hashed] = {}  #: the first name of each file that has several
         self._elsewhere: dict[str, str] = {}  #: the paths of files that are not below the root under their names
@@ -185,7 +188,7 @@ class TreePacker:
             # Writes through a memory map may not show in the file's times yet. The hash of a recent file that may be
             # open for writing is therefore not trusted next time.
             is_recent = found.status.st_ctime_ns > self._settled_before_ns - _WRITE_BACK_NS
-            may_change_unseen = is_recent and may_have_writer(found.path)
+            may_change_unseen = self._goes_by_times and is_recent and may_have_writer(found.path)
             try:
                 hashed = walker.read_file(found.path, partial(self._hash, name, progress), compact=self._compact)
             except walker.Unreadable as error:
@@ -296,7 +299,7 @@ class TreePacker:
         packs = {name: pack for name, pack in self._cache.packs.items() if name in self._listings}
         self._cache = _Cache(files, packs, manifest.digest)
         if self._purpose != "files of a job":
-            _save(self._cache_file, self._cache)  # before the upload, so that an interrupted one need not hash again
+            _save(self._cache_file, self._cache)  # before the upload, which may be interrupted
         return manifest
 
     def _changes_since(self, base: Tree) -> list[Entry]:

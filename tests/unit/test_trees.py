@@ -9,6 +9,7 @@ import mmap
 import os
 import random
 import shutil
+import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +38,10 @@ def packer_of(directory: Path, **options: Any) -> TreePacker:
     for found in scan(directory):
         packer.add(found)
     return packer
+
+
+def snapshot_of(directory: Path) -> Manifest:
+    return packer_of(directory, purpose="snapshot").lay_out()
 
 
 class Chunks(dict[bytes, bytes]):
@@ -114,12 +119,12 @@ def test_scattered_changes_of_one_percent_send_less_than_three(tmp_path: Path, s
     assert chunks.sent_bytes < 0.03 * 1000 * size_bytes
 
 
-def test_unchanged_files_are_not_read_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unchanged_files_of_a_project_are_not_read_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tree_packing, "_SETTLED_NS", 0)
     source = write_files(tmp_path / "source", {"small": b"1", "deep/large": bytes(10_000)})
-    digest, files = Chunks().add(source).digest, list(scan(source))
+    digest, files = snapshot_of(source).digest, list(scan(source))
     shutil.rmtree(source)
-    packer = TreePacker(source)
+    packer = TreePacker(source, "snapshot")
 
     for found in reversed(files):
         packer.add(found)
@@ -140,22 +145,34 @@ def test_the_cache_does_not_hide_a_write_through_a_memory_map(
     source = write_files(tmp_path / "source", {"a": b"1"})
     with open(source / "a", "rb+") as file, mmap.mmap(file.fileno(), 0) as mapped:
         mapped[:] = b"2"
-        first = Chunks().add(source)
+        first = snapshot_of(source)
         mapped[:] = b"3"
 
-    assert Chunks().add(source).digest != first.digest
+    assert snapshot_of(source).digest != first.digest
+
+
+@pytest.mark.parametrize("purpose", ["data set", "own files"])
+def test_data_is_read_even_if_no_time_shows_a_write(monkeypatch: pytest.MonkeyPatch, purpose: str) -> None:
+    monkeypatch.setattr(tree_packing, "_SETTLED_NS", 0)
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as name:
+        source = write_files(Path(name), {"a": b"1"})
+        first = packer_of(source, purpose=purpose).lay_out()
+        with open(source / "a", "rb+") as file, mmap.mmap(file.fileno(), 0) as mapped:
+            mapped[0] += 1  # On tmpfs, a write to a page that was read before changes no time.
+
+        assert packer_of(source, purpose=purpose).lay_out().digest != first.digest
 
 
 def test_neither_a_damaged_cache_nor_a_restored_time_hides_an_edit(tmp_path: Path) -> None:
-    chunks, source = Chunks(), write_files(tmp_path / "source", {"a": b"1"})
-    first, before = chunks.add(source), (source / "a").stat()
+    source = write_files(tmp_path / "source", {"a": b"1"})
+    first, before = snapshot_of(source), (source / "a").stat()
     write_files(source, {"a": b"2"})
     os.utime(source / "a", ns=(before.st_atime_ns, before.st_mtime_ns))
-    second = chunks.add(source)
+    second = snapshot_of(source)
     (cache,) = tmp_path.glob("cache/depalma/trees/*")
     cache.write_bytes(cache.read_bytes().replace(second[1].hash, first[1].hash))
 
-    assert first.digest != second.digest == chunks.add(source).digest
+    assert first.digest != second.digest == snapshot_of(source).digest
 
 
 @pytest.mark.parametrize("size_bytes", [10, 10_000])
