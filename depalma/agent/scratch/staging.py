@@ -6,6 +6,7 @@ staged/JOB.TASK.ATTEMPT.given   JSON: the `_Version` of each input, also for an 
 staged/JOB.TASK.ATTEMPT.named   JSON: the patterns of its outputs, in case it is interrupted
 staged/JOB.TASK.ATTEMPT.done    its scratch directory after it has ended, unless it is empty
 staged/JOB.TASK.ATTEMPT.outputs the archive of its output files, until the store has taken it
+staged/JOB.TASK.ATTEMPT.rest    what is left of its scratch directory when all that matters is stored or kept
 ```
 """
 
@@ -25,7 +26,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from depalma.agent.checkpoints.directory import CheckpointDirectory, FileState, Modes, Survey, listing_of, modes_of
-from depalma.agent.directory.agent_directory import remove_recursively
+from depalma.agent.directory.agent_directory import move, remove_recursively
 from depalma.agent.leftovers import leftover_files, live_files
 from depalma.agent.monitor import scratch_links
 from depalma.agent.monitor.stray_files import SCRATCH_NAME
@@ -80,7 +81,7 @@ class StagingDirectory:
         self._packed: dict[AttemptRef, set[_Version]] = {}  #: outputs that the cluster does not have yet
         self._stored: dict[AttemptRef, set[_Version]] = {}  #: outputs that it has
         self.kept_bytes = 0  #: of all files that attempts have left
-        self._clearing: set[AttemptRef] = set()  #: attempts for which `keep_rest` is running
+        self._clearing: set[AttemptRef] = set()  #: attempts for which `keep_rest` or `remove_rest` is running
         self._keeping_interrupted = threading.Lock()
         if not in_use:  # by the commands of an earlier agent
             self.sweep(())
@@ -264,13 +265,24 @@ class StagingDirectory:
         self._stored[ref] = self._packed.pop(ref, set())
 
     def keep_rest(self, ref: AttemptRef, known: DirectoryReport, globs: tuple[str, ...] = ()) -> DirectoryReport:
-        """Keeps the files of an ended attempt that are neither stored nor inputs. `globs` name its outputs."""
+        """Keeps the files of an ended attempt that are neither stored nor inputs. `globs` name its outputs.
+
+        Call `remove_rest` next.
+        """
         self._clearing.add(ref)
         try:
             found = self._clear(ref, self._named_files(ref, globs))
         finally:
             self._clearing.discard(ref)
         return replace(found, in_submit_dir=known.in_submit_dir, disk_bytes=max(known.disk_bytes, found.disk_bytes))
+
+    def remove_rest(self, ref: AttemptRef) -> None:
+        """Deletes what `keep_rest` has not kept. Many files take long, so the attempt is reported before this."""
+        self._clearing.add(ref)
+        try:
+            remove_entry(self._root / f"{name_of(ref)}.rest")
+        finally:
+            self._clearing.discard(ref)
 
     def note_named(self, ref: AttemptRef, globs: tuple[str, ...]) -> None:
         """Writes down the patterns of an attempt's outputs for `keep_interrupted`. Errors: OSError."""
@@ -289,6 +301,7 @@ class StagingDirectory:
                 globs = ()
             self._stored.pop(ref, None)  # No report names that archive, so the cluster will delete it.
             self._clear(ref, self._named_files(ref, globs))
+            self.remove_rest(ref)
 
     def live_index(self, ref: AttemptRef, scratch: str, globs: tuple[str, ...]) -> bytes:
         """Returns the list of the files that a running attempt has written. Errors: OSError."""
@@ -302,7 +315,7 @@ class StagingDirectory:
             return set()
 
     def _clear(self, ref: AttemptRef, named: set[str]) -> DirectoryReport:
-        """Keeps an ended attempt's leftover files, and deletes the rest of its scratch directory.
+        """Keeps an ended attempt's leftover files, and puts the rest of its scratch directory aside.
 
         Unchanged inputs and stored outputs are not kept, and neither are committed checkpoint files that are not
         `named`.
@@ -324,7 +337,9 @@ class StagingDirectory:
 
         found = leftover_files.keep(str(directory), target, is_unwanted, self._scratch, named)
         self.kept_bytes += leftover_files.kept_bytes(target)
-        remove_entry(directory)
+        with contextlib.suppress(OSError):  # Under its old name, the rest would be taken for that of an interruption.
+            move(str(directory), str(directory.with_suffix(".rest")))
+        remove_entry(directory)  # if it could not be moved
         remove_entry(self._given_file(ref))
         return found
 
@@ -342,7 +357,7 @@ class StagingDirectory:
         except OSError:  # a failed disk, which the health checks report
             return
         for directory in directories:
-            attempt = ref_of(re.sub(r"\.(done|outputs|given|named)$", "", directory.name))
+            attempt = ref_of(re.sub(r"\.(done|outputs|given|named|rest)$", "", directory.name))
             if attempt is not None and attempt not in live and attempt not in self._clearing:
                 self.keep_interrupted(attempt)
                 remove_entry(directory)

@@ -100,6 +100,18 @@ def test_outputs_that_the_cluster_has_not_stored_stay_on_the_host(tmp_path: Path
     assert stage.keep_rest((1, 0, 1), DirectoryReport()).names == ("model",)
 
 
+def test_the_next_agent_removes_the_rest_of_a_reported_attempt_and_keeps_none_of_it(tmp_path: Path) -> None:
+    stage, ref = StagingDirectory(tmp_path), (1, 0, 1)
+    write_files(stage.ended(ref), {"model": b"stored"})
+    stage.pack_outputs(ref, ("model",))
+    stage.note_outputs_stored(ref)
+    stage.keep_rest(ref, DirectoryReport())
+
+    StagingDirectory(tmp_path, in_use=True).sweep(())
+
+    assert contents_of(tmp_path) == {"staged": None}
+
+
 def test_an_input_that_is_rewritten_with_its_old_size_and_time_is_kept(tmp_path: Path) -> None:
     staging, ref = StagingDirectory(tmp_path), (1, 0, 1)
     (tmp_path / "original").write_text("old")

@@ -35,6 +35,7 @@ def collect(done: Path, *globs: str) -> Path | None:
         return stage.pack_outputs((1, 0, 1), globs)
     finally:
         stage.keep_rest((1, 0, 1), DirectoryReport())
+        stage.remove_rest((1, 0, 1))
 
 
 def test_a_directory_in_a_directory_a_thousand_times_is_cut_off(done: Path) -> None:
@@ -49,7 +50,7 @@ def test_a_directory_in_a_directory_a_thousand_times_is_cut_off(done: Path) -> N
 
     with pytest.raises(ArchiveError, match="deeper than 100 directories"):
         collect(done, "a")
-    assert not done.exists()
+    assert not os.listdir(done.parent)
 
 
 def test_the_holes_of_a_huge_file_are_not_read(done: Path) -> None:
