@@ -15,6 +15,7 @@ import depalma
 from depalma.agent.leftovers import leftover_files
 from tests.system.calm import START_S, STEADY
 from tests.system.resuming import IDLE, SHOW_OR, attempts, evicting, shell
+from tests.system.test_blob_faults import flip_a_bit
 
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
 
@@ -227,6 +228,57 @@ def test_a_commit_outlasts_a_killed_leader_and_agent_and_then_its_host(fresh_clu
         cluster.kill(host, signal.SIGTERM)
         assert job.wait(60).logs() == "saved\n"
         assert len(attempts(job)) == 2
+
+
+#: Commits 2,000 files and a large one. After the gate `$0` it changes one of each kind, and commits again.
+#: It prints a checksum of both states. A later attempt prints that of the state which it has got.
+SAVES_TWICE = """
+state() { cat ckpt/* | cksum; }
+[ "$DEPALMA_ATTEMPT" = 1 ] || { state; exit; }
+head -c 2000000 /dev/urandom | split -a 3 -b 1000 - ckpt/; head -c 6000000 /dev/urandom >ckpt/large
+depalmactl checkpoint; state
+until [ -e "$0" ]; do sleep 0.05; done
+echo new >ckpt/aaa; echo new >>ckpt/large
+state; depalmactl checkpoint; sleep 1000
+"""
+
+
+@pytest.mark.long
+def test_a_commit_whose_agent_is_killed_while_it_packs_leaves_a_whole_version(fresh_cluster, wait_until, tmp_path):
+    cluster, gate = fresh_cluster(masters=1, agents=2), tmp_path / "gate"
+    with cluster.client() as client:
+        job = client.command(["sh", "-ec", SAVES_TWICE, str(gate)], checkpoint="ckpt", survive_s=0)
+        wait_until(job.logs)
+        host = job.tasks()[0].host
+        archive = cluster.directory / host / f"blobs/out/{job.id}.0.1.checkpoint"
+        gate.touch()
+        wait_until(lambda: archive.exists() or job.tasks()[0].checkpoint.version == 2)
+        states = job.logs().splitlines(keepends=True)
+
+        cluster.kill(host)
+
+        assert job.wait(90).state == "succeeded"
+        assert job.logs() == states[job.tasks()[0].checkpoint.version - 1]
+
+
+@pytest.mark.long
+def test_a_second_commit_takes_nothing_from_damaged_copies_of_the_first(fresh_cluster, wait_until, tmp_path):
+    cluster, gate = fresh_cluster(masters=1, agents=2), tmp_path / "gate"
+    with cluster.client() as client:
+        job = client.command(["sh", "-ec", SAVES_TWICE, str(gate)], checkpoint="ckpt", survive_s=0)
+        wait_until(job.logs)
+        digest = job.tasks()[0].checkpoint.digest
+        places = ("m1/blobs/chunked", "h1/blobs/cache", "h2/blobs/cache")
+        for copy in (cluster.directory / place / digest for place in places):
+            wait_until(copy.exists)
+            flip_a_bit(copy)
+        gate.touch()
+        wait_until(lambda: job.tasks()[0].checkpoint.version == 2)
+        _, second = job.logs().splitlines(keepends=True)
+
+        cluster.kill(job.tasks()[0].host)
+
+        assert job.wait(90).logs() == second
 
 
 def test_a_task_in_the_sandbox_of_a_user_commits_and_resumes(ctl, value, tmp_path):
