@@ -439,7 +439,7 @@ class _Inflater:
         self._packed = packed
         self._limits = limits
         self._inflate = zlib.decompressobj(wbits=31)
-        self._buffer = bytearray()  # Unlike with bytes, to drop its beginning copies nothing.
+        self._buffer = b""
         self._position = 0  # of the next byte to be read
         self._in = 0  #: compressed bytes that were read
         self._out = 0  #: bytes that came of them; the ratio shows a decompression bomb
@@ -464,8 +464,7 @@ class _Inflater:
         while len(self._buffer) < size and not self._inflate.eof:
             if not self._more():
                 raise ArchiveError("cut short")
-        data = bytes(memoryview(self._buffer)[:size])
-        del self._buffer[:size]
+        data, self._buffer = self._buffer[:size], self._buffer[size:]
         self._position += len(data)
         return data
 
