@@ -86,6 +86,8 @@ class TaskData:
         """Uploads a result and output files, however long it takes, and the end of the output if that is possible."""
         with contextlib.ExitStack() as pins:  # Nothing may evict or free the blobs before the report names them.
             await self._upload(action, checkpoint_problem, pins)
+        if action.directory:
+            await asyncio.to_thread(self._staging.remove_rest, action.attempt)
         if action.outputs or action.digest:
             self.evict()
 
