@@ -6,6 +6,7 @@ staged/JOB.TASK.ATTEMPT.given   JSON: the `_Version` of each input, also for an 
 staged/JOB.TASK.ATTEMPT.named   JSON: the patterns of its outputs, in case it is interrupted
 staged/JOB.TASK.ATTEMPT.done    its scratch directory after it has ended, unless it is empty
 staged/JOB.TASK.ATTEMPT.outputs the archive of its output files, until the store has taken it
+staged/JOB.TASK.ATTEMPT.rest    what is left of its scratch directory when all that matters is stored or kept
 ```
 """
 
@@ -24,15 +25,15 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from depalma.agent.checkpoints.directory import CheckpointDirectory, FileState, Modes, modes_of
-from depalma.agent.directory.agent_directory import remove_recursively
+from depalma.agent.checkpoints.directory import CheckpointDirectory, FileState, Modes, Survey, listing_of, modes_of
+from depalma.agent.directory.agent_directory import move, remove_recursively
 from depalma.agent.leftovers import leftover_files, live_files
 from depalma.agent.monitor import scratch_links
 from depalma.agent.monitor.stray_files import SCRATCH_NAME
 from depalma.agent.scratch import content_hashes, scratch_walk
-from depalma.agent.scratch.content_hashes import Hashes
 from depalma.agent.scratch.scratch_layout import InputFiles, ScratchLayout, remove_entry, restore_links
 from depalma.files import merging, task_files, walker
+from depalma.files.task_files import Hashes
 from depalma.files.walker import Found
 from depalma.model import AttemptRef
 from depalma.model.checkpoints import OUTPUTS_DIRECTORY
@@ -80,7 +81,7 @@ class StagingDirectory:
         self._packed: dict[AttemptRef, set[_Version]] = {}  #: outputs that the cluster does not have yet
         self._stored: dict[AttemptRef, set[_Version]] = {}  #: outputs that it has
         self.kept_bytes = 0  #: of all files that attempts have left
-        self._clearing: set[AttemptRef] = set()  #: attempts for which `keep_rest` is running
+        self._clearing: set[AttemptRef] = set()  #: attempts for which `keep_rest` or `remove_rest` is running
         self._keeping_interrupted = threading.Lock()
         if not in_use:  # by the commands of an earlier agent
             self.sweep(())
@@ -159,11 +160,10 @@ class StagingDirectory:
                 if (outputs := unpacked / OUTPUTS_DIRECTORY).is_dir() and not outputs.is_symlink():
                     merging.add_newer(outputs, scratch)  # They are no inputs, and so stay among the task's outputs.
                 merging.add_newer(unpacked, target)
-            is_given = self.was_given(ref)
-            files = [found for found in walker.walk(str(target), prefix=f"{name}/") if not is_given(found)]
-            versions = {_version(found) for found in files if not found.is_directory}
-            hashes = content_hashes.of_files(found._replace(name=found.name[len(name) + 1 :]) for found in files)
-            self._committed[ref] = _Committed(name, versions, hashes, modes_of(walker.walk(str(target))))
+            is_given, entries = self.was_given(ref), list(walker.walk(str(target)))
+            files = [found for found in entries if not is_given(found._replace(name=f"{name}/{found.name}"))]
+            versions = _versions(name, listing_of(files))
+            self._committed[ref] = _Committed(name, versions, content_hashes.of_files(files), modes_of(entries))
             restore_links(former, target, is_own=with_outputs)
 
     def _add_given(self, ref: AttemptRef, entries: Iterable[Found]) -> None:
@@ -190,11 +190,15 @@ class StagingDirectory:
         outputs.check_whole()
         return {name: found for name, found in outputs.members.items() if not f"{name}/".startswith(f"{checkpoint}/")}
 
-    def note_committed(
-        self, ref: AttemptRef, name: str, files: Iterable[FileState], hashes: Hashes, modes: Modes
-    ) -> None:
+    def note_committed(self, ref: AttemptRef, name: str, survey: Survey, hashes: Hashes) -> None:
         """Notes the files of the last checkpoint, which need not be kept as leftover files. Does not block."""
-        self._committed[ref] = _Committed(name, _versions(name, files), hashes, modes)
+        self._committed[ref] = _Committed(name, _versions(name, survey.files), hashes, survey.modes)
+
+    def known_hashes(self, ref: AttemptRef, files: Iterable[FileState]) -> Hashes:
+        """Returns the hashes that the last checkpoint has for those of these files that look unchanged."""
+        last = self._committed.get(ref, _NOTHING_COMMITTED)
+        unchanged = (name for name, *rest in files if (f"{last.directory}/{name}", *rest) in last.versions)
+        return {name: last.hashes[name] for name in unchanged if name in last.hashes}
 
     def note_changed(self, ref: AttemptRef) -> None:
         """Makes all files count as changed, which spares further comparisons. Does not block."""
@@ -218,9 +222,9 @@ class StagingDirectory:
         hashes = self._committed.get(ref, _NOTHING_COMMITTED).hashes
         return self.looks_committed(ref, directory.name, files) and not directory.changed_contents(hashes)
 
-    def has_new_modes(self, ref: AttemptRef, directory: CheckpointDirectory) -> bool:
-        """Returns whether subdirectories or modes differ from the last checkpoint's. Errors: CheckpointFailed."""
-        return directory.modes() != self._committed.get(ref, _NOTHING_COMMITTED).modes
+    def has_new_modes(self, ref: AttemptRef, modes: Modes) -> bool:
+        """Returns whether subdirectories or modes differ from the last checkpoint's. Does not block."""
+        return modes != self._committed.get(ref, _NOTHING_COMMITTED).modes
 
     def ended(self, ref: AttemptRef) -> Path:
         """Returns the scratch directory of an attempt that has ended."""
@@ -261,13 +265,24 @@ class StagingDirectory:
         self._stored[ref] = self._packed.pop(ref, set())
 
     def keep_rest(self, ref: AttemptRef, known: DirectoryReport, globs: tuple[str, ...] = ()) -> DirectoryReport:
-        """Keeps the files of an ended attempt that are neither stored nor inputs. `globs` name its outputs."""
+        """Keeps the files of an ended attempt that are neither stored nor inputs. `globs` name its outputs.
+
+        Call `remove_rest` next.
+        """
         self._clearing.add(ref)
         try:
             found = self._clear(ref, self._named_files(ref, globs))
         finally:
             self._clearing.discard(ref)
         return replace(found, in_submit_dir=known.in_submit_dir, disk_bytes=max(known.disk_bytes, found.disk_bytes))
+
+    def remove_rest(self, ref: AttemptRef) -> None:
+        """Deletes what `keep_rest` has not kept. Many files take long, so the attempt is reported before this."""
+        self._clearing.add(ref)
+        try:
+            remove_entry(self._root / f"{name_of(ref)}.rest")
+        finally:
+            self._clearing.discard(ref)
 
     def note_named(self, ref: AttemptRef, globs: tuple[str, ...]) -> None:
         """Writes down the patterns of an attempt's outputs for `keep_interrupted`. Errors: OSError."""
@@ -286,6 +301,7 @@ class StagingDirectory:
                 globs = ()
             self._stored.pop(ref, None)  # No report names that archive, so the cluster will delete it.
             self._clear(ref, self._named_files(ref, globs))
+            self.remove_rest(ref)
 
     def live_index(self, ref: AttemptRef, scratch: str, globs: tuple[str, ...]) -> bytes:
         """Returns the list of the files that a running attempt has written. Errors: OSError."""
@@ -299,7 +315,7 @@ class StagingDirectory:
             return set()
 
     def _clear(self, ref: AttemptRef, named: set[str]) -> DirectoryReport:
-        """Keeps an ended attempt's leftover files, and deletes the rest of its scratch directory.
+        """Keeps an ended attempt's leftover files, and puts the rest of its scratch directory aside.
 
         Unchanged inputs and stored outputs are not kept, and neither are committed checkpoint files that are not
         `named`.
@@ -321,7 +337,9 @@ class StagingDirectory:
 
         found = leftover_files.keep(str(directory), target, is_unwanted, self._scratch, named)
         self.kept_bytes += leftover_files.kept_bytes(target)
-        remove_entry(directory)
+        with contextlib.suppress(OSError):  # Under its old name, the rest would be taken for that of an interruption.
+            move(str(directory), str(directory.with_suffix(".rest")))
+        remove_entry(directory)  # if it could not be moved
         remove_entry(self._given_file(ref))
         return found
 
@@ -339,7 +357,7 @@ class StagingDirectory:
         except OSError:  # a failed disk, which the health checks report
             return
         for directory in directories:
-            attempt = ref_of(re.sub(r"\.(done|outputs|given|named)$", "", directory.name))
+            attempt = ref_of(re.sub(r"\.(done|outputs|given|named|rest)$", "", directory.name))
             if attempt is not None and attempt not in live and attempt not in self._clearing:
                 self.keep_interrupted(attempt)
                 remove_entry(directory)
