@@ -1,4 +1,4 @@
-"""Has hosts pack the files of a job (agent/leftovers/job_packer.py). Callers repeat a call while its result is pending.
+"""Has hosts pack the files of a job (agent/blobs/job_packer.py). Callers repeat a call while its result is pending.
 
 The leader remembers nothing between two calls, so the next leader can take the repeat.
 Errors of all functions: BadBlob, with the code FILES_GONE if a later try cannot help.

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from depalma import Client, LocalCluster
-from depalma.agent.checkpoints.directory import CheckpointDirectory
+from depalma.agent.scratch.checkpoint_directory import CheckpointDirectory
 from depalma.errors import CheckpointFailed, DepalmaError
 from tests.support.directories import contents_of, write_files
 from tests.system.calm import START_S, STEADY

@@ -13,7 +13,7 @@ import msgspec
 
 from depalma.agent.blobs import note_orders
 from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable
-from depalma.agent.leftovers.job_packer import JobPacker
+from depalma.agent.blobs.job_packer import JobPacker
 from depalma.agent.leftovers.user_files import UserFiles
 from depalma.back_off import pauses
 from depalma.blob_files.chunked_files import RESUMABLE_S

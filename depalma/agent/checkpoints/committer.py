@@ -15,7 +15,6 @@ from functools import cache, partial
 from msgspec.structs import replace
 
 from depalma.agent.attempt_listener import AttemptListener, Running
-from depalma.agent.checkpoints.directory import CheckpointDirectory, Listing, NotReady, Survey
 from depalma.agent.checkpoints.version_store import VersionStore
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import AWAITS_ROOM, DROPPED_FILES, LocalAttempt, WarnUser
@@ -26,6 +25,7 @@ from depalma.agent.monitor.written_files import open_for_writing
 from depalma.agent.progress.tracker import ProgressTracker
 from depalma.agent.runner import Runner
 from depalma.agent.sampler import Sampler
+from depalma.agent.scratch.checkpoint_directory import CheckpointDirectory, Listing, NotReady, Survey
 from depalma.agent.scratch.staging import StagingDirectory, name_of
 from depalma.errors import ArchiveError, CheckpointFailed
 from depalma.files.globs import matches

@@ -7,9 +7,9 @@ import time
 
 from depalma.agent.attempt_listener import AttemptListener
 from depalma.agent.checkpoints.committer import Committer
-from depalma.agent.checkpoints.directory import NotReady
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import LocalAttempt
+from depalma.agent.scratch.checkpoint_directory import NotReady
 from depalma.errors import CheckpointFailed
 
 #: The directory is looked at again after this part of the job's interval, within these bounds.

@@ -13,7 +13,7 @@ running/                            see agent/scratch/interrupted_attempts.py
 worker-exits/                       see agent/workers/orderly_exits.py
 spool/ scratch/ trash/              of the slots and of the workers (see agent/monitor/spawner.py)
 blobs/cache/ blobs/out/             fetched arguments and functions; results to be uploaded
-blobs/packing/                      see agent/leftovers/job_packer.py
+blobs/packing/                      see agent/blobs/job_packer.py
 code/                               see agent/code/log_replay.py
 people/                             see agent/sandboxes/task_directories.py
 ```

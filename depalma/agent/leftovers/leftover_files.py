@@ -25,9 +25,9 @@ from urllib.parse import quote, unquote_to_bytes
 import msgspec
 from msgspec.structs import replace
 
+from depalma.agent.directory import scratch_walk
 from depalma.agent.directory.agent_directory import read_slice, remove_recursively
 from depalma.agent.leftovers.tool_caches import ToolCaches
-from depalma.agent.scratch import scratch_walk
 from depalma.files import links
 from depalma.files.names import listed
 from depalma.files.walker import Found, look_at, shared_inode

@@ -9,11 +9,11 @@ from contextlib import ExitStack
 import msgspec
 from msgspec.structs import replace
 
+from depalma.agent.directory import scratch_walk
 from depalma.agent.directory.agent_directory import opened_directory
 from depalma.agent.directory.untrusted_files import open_regular
 from depalma.agent.leftovers import leftover_files
 from depalma.agent.monitor import mounts
-from depalma.agent.scratch import scratch_walk
 from depalma.files import task_files
 from depalma.files.walker import Found
 from depalma.model.working_directory import LeftoverFile

@@ -17,8 +17,8 @@ from functools import partial
 from pathlib import Path
 
 from depalma.agent.blobs.blob_cache import BlobCache, Derived
+from depalma.agent.directory import scratch_walk
 from depalma.agent.directory.agent_directory import move, opened_directory
-from depalma.agent.scratch import scratch_walk
 
 _CACHES = ".cache"
 _MEASURE_S = 10.0

@@ -25,12 +25,20 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from depalma.agent.checkpoints.directory import CheckpointDirectory, FileState, Modes, Survey, listing_of, modes_of
+from depalma.agent.directory import scratch_walk
 from depalma.agent.directory.agent_directory import move, remove_recursively
 from depalma.agent.leftovers import leftover_files, live_files
 from depalma.agent.monitor import scratch_links
 from depalma.agent.monitor.stray_files import SCRATCH_NAME
-from depalma.agent.scratch import content_hashes, scratch_walk
+from depalma.agent.scratch import content_hashes
+from depalma.agent.scratch.checkpoint_directory import (
+    CheckpointDirectory,
+    FileState,
+    Modes,
+    Survey,
+    listing_of,
+    modes_of,
+)
 from depalma.agent.scratch.scratch_layout import InputFiles, ScratchLayout, remove_entry, restore_links
 from depalma.files import merging, task_files, walker
 from depalma.files.task_files import Hashes

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from depalma.agent.checkpoints.directory import CheckpointDirectory
+from depalma.agent.scratch.checkpoint_directory import CheckpointDirectory
 from depalma.agent.scratch.scratch_layout import InputFiles
 from depalma.agent.scratch.staging import StagingDirectory
 from depalma.errors import ArchiveError

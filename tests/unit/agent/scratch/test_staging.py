@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from depalma.agent.checkpoints.directory import CheckpointDirectory, NotReady
+from depalma.agent.scratch.checkpoint_directory import CheckpointDirectory, NotReady
 from depalma.agent.scratch.scratch_layout import InputFiles
 from depalma.agent.scratch.staging import StagingDirectory
 from depalma.files import archive, task_files, walker

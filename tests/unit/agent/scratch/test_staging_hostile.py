@@ -78,7 +78,7 @@ def test_a_pattern_that_can_match_in_many_ways_is_no_work(done: Path) -> None:
 
 LOCKED_FILES = """
 import os, pathlib, tempfile
-from depalma.agent.checkpoints.directory import CheckpointDirectory
+from depalma.agent.scratch.checkpoint_directory import CheckpointDirectory
 from depalma.agent.scratch.staging import StagingDirectory
 from depalma.files import task_files
 

@@ -16,9 +16,9 @@ from pathlib import Path
 
 from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.blobs.trees import FETCH_FOR_S
+from depalma.agent.directory import scratch_walk
 from depalma.agent.directory.agent_directory import remove_recursively
 from depalma.agent.leftovers import leftover_files
-from depalma.agent.scratch import scratch_walk
 from depalma.errors import DepalmaError
 from depalma.files import merging, task_files, walker
 from depalma.files.tree_packing import TreePacker

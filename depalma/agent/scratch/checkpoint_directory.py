@@ -14,9 +14,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from depalma.agent.directory import scratch_walk
 from depalma.agent.directory.agent_directory import opened_directory
 from depalma.agent.monitor.stray_files import SCRATCH_NAME
-from depalma.agent.scratch import content_hashes, scratch_walk
+from depalma.agent.scratch import content_hashes
 from depalma.agent.scratch.scratch_layout import leads_out
 from depalma.errors import ArchiveError, CheckpointFailed
 from depalma.files import sparse, task_files
