@@ -27,7 +27,7 @@ from depalma.api.forwarding import FORWARDED, Forwarder
 from depalma.api.job_totals import JobTotals
 from depalma.api.problems import Problem, shown
 from depalma.api.request_parsing import check_query, query_choice, too_large
-from depalma.api.route import Mode, Route
+from depalma.api.route import ROUTES_BY_HANDLER, Mode, Route
 from depalma.api.routes import (
     agents,
     archived_jobs,
@@ -185,7 +185,7 @@ def make_api(services: Services, routes: tuple[Route, ...]) -> web.Application:
     streams = CompletionStreams(services)
     totals = JobTotals()
     services.notifier.watch(totals.changed)
-    api = Api(services, bodies, forwarder, streams, totals, routes)
+    api = Api(services, bodies, forwarder, streams, totals)
     app = web.Application(
         middlewares=[_guard(api)],
         client_max_size=services.config.settings.max_body_bytes,
@@ -197,13 +197,15 @@ def make_api(services: Services, routes: tuple[Route, ...]) -> web.Application:
         },
     )
     app[API] = api
+    app[ROUTES_BY_HANDLER] = {}
+    app[result_streams.STREAMS] = streams
     app[task_streams.TICKETS] = {}
     app[CACHES] = Caches()
     services.notifier.watch(app[CACHES].changed)
     own_heads = {route.path for route in routes if route.method == "HEAD"}
     for route in routes:
         handler = partial(route.handler, api)
-        api.routes_by_handler[handler] = route
+        app[ROUTES_BY_HANDLER][handler] = route
         path = route.path.replace("}", ":.*}") if route.catch_all else route.path
         app.router.add_route(route.method, path, handler, expect_handler=partial(_expect, api, route))
         if route.method == "GET" and route.path not in own_heads:
@@ -240,7 +242,7 @@ def _guard(api: Api) -> Middleware:
 
     @web.middleware
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
-        route = api.routes_by_handler.get(handler)
+        route = request.app[ROUTES_BY_HANDLER].get(handler)
         try:
             check_client(request.headers.get("User-Agent", ""))
             if "Origin" in request.headers and (preflight := origins.check(api, request)) is not None:

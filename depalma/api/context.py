@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -38,8 +38,6 @@ if TYPE_CHECKING:
     from depalma.api.forwarding import Forwarder
     from depalma.api.job_totals import JobTotals
     from depalma.api.listener import Listener
-    from depalma.api.route import Route
-    from depalma.api.routes.result_streams import CompletionStreams
     from depalma.api.services import Services
     from depalma.state.jobs import Job
 
@@ -50,6 +48,13 @@ _json = msgspec.json.Encoder()
 _msgpack = msgspec.msgpack.Encoder()
 
 
+class ResultStreams(Protocol):
+    """What other routes use of the open result streams (routes/result_streams.py)."""
+
+    def __len__(self) -> int: ...
+    def attach(self, session: str, job: int) -> bool: ...
+
+
 class Api:
     """The HTTP interface of one master."""
 
@@ -58,16 +63,13 @@ class Api:
         services: Services,
         bodies: BodyBudget,
         forwarder: Forwarder,
-        streams: CompletionStreams,
+        streams: ResultStreams,
         totals: JobTotals,
-        routes: Sequence[Route],
     ) -> None:
         self.services = services
         self.forwarder = forwarder
         self.streams = streams
         self.totals = totals
-        self.routes = routes
-        self.routes_by_handler: dict[Any, Route] = {}
         self.listener: Listener | None = None  #: set by the master
         self.stopping = False  #: streams end now
         self.authentication = Authentication(services)

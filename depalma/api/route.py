@@ -5,19 +5,17 @@ from __future__ import annotations
 import enum
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from aiohttp import web
 
+from depalma.api.context import Api
 from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route_permissions import Permission
 
-if TYPE_CHECKING:
-    from depalma.api.context import Api
+__all__ = ["READ_QUERY", "ROUTES_BY_HANDLER", "Handler", "Mode", "Permission", "Route"]
 
-__all__ = ["READ_QUERY", "Handler", "Mode", "Permission", "Route"]
-
-Handler = Callable[["Api", web.Request], Awaitable[web.StreamResponse]]
+Handler = Callable[[Api, web.Request], Awaitable[web.StreamResponse]]
 
 
 class Mode(enum.Enum):
@@ -52,3 +50,7 @@ class Route:
     catch_all: bool = False  #: The path's last variable may be empty or contain slashes, and the query is not checked.
     other_statuses: tuple[int, ...] = ()  #: with the same kind of body
     endless: Callable[[web.Request], bool] | None = None  #: whether the response is an endless stream: not forwarded
+
+
+#: The routes of an application in the order of its table, by the handler that aiohttp knows.
+ROUTES_BY_HANDLER: web.AppKey[dict[Any, Route]] = web.AppKey("routes_by_handler")

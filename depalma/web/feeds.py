@@ -20,7 +20,7 @@ from depalma.api.job_actions import WITH_ACTIONS
 from depalma.api.problems import Problem, bad_field
 from depalma.api.redaction import may_hold
 from depalma.api.request_parsing import check_query
-from depalma.api.route import READ_QUERY, Mode, Route
+from depalma.api.route import READ_QUERY, ROUTES_BY_HANDLER, Mode, Route
 from depalma.model import JobSpec
 from depalma.model.job_views import WhyWaiting
 from depalma.model.working_directory import JobDirectories
@@ -100,7 +100,7 @@ class Watch:
         return self.path, caller.role, caller.name, caller.submits_for
 
 
-async def watch_of(api: Api, socket: web.Request, caller: Caller, path: str, send: Callable[[bytes], None]) -> Watch:
+async def watch_of(socket: web.Request, caller: Caller, path: str, send: Callable[[bytes], None]) -> Watch:
     """Resolves a path to its GET route, and returns a watch with a request made up for that route's handler.
 
     Errors: Problem bad_field.
@@ -110,7 +110,7 @@ async def watch_of(api: Api, socket: web.Request, caller: Caller, path: str, sen
         raise bad_field("watch", path, allowed)
     request = socket.clone(method="GET", rel_url=URL(path, encoded=True), headers={})
     match = await socket.app.router.resolve(request)
-    route = api.routes_by_handler.get(match.handler)
+    route = socket.app[ROUTES_BY_HANDLER].get(match.handler)
     if route is None or route.returns is None or route.mode not in (Mode.READ, Mode.LOCAL):
         raise bad_field("watch", path, allowed)
     check_query(request, route.query - READ_QUERY - {"follow"})

@@ -235,7 +235,7 @@ class _Watcher:
         try:
             if len(self._watches) >= MAX_WATCHES:
                 raise Problem("too_large", f"a socket watches up to {MAX_WATCHES} paths; unwatch some")
-            watch = self._watches[path] = await watch_of(self._api, self._request, self._caller, path, self._send)
+            watch = self._watches[path] = await watch_of(self._request, self._caller, path, self._send)
         except Problem as problem:
             self._send(problem_message(self._api, path, problem))
             return

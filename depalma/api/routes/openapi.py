@@ -14,7 +14,7 @@ import depalma
 from depalma.api.context import Api
 from depalma.api.previews import PREVIEW_QUERY
 from depalma.api.problems import ProblemView
-from depalma.api.route import Mode, Permission, Route
+from depalma.api.route import ROUTES_BY_HANDLER, Mode, Permission, Route
 from depalma.model.previews import Preview
 
 _BYTES = {"schema": {"type": "string", "format": "binary"}}
@@ -92,7 +92,7 @@ def _parameters(route: Route) -> list[dict[str, Any]]:
 
 async def openapi(api: Api, request: web.Request) -> web.StreamResponse:
     """Returns the OpenAPI 3.1 document of these routes."""
-    return api.reply(request, document(api.routes))
+    return api.reply(request, document(list(request.app[ROUTES_BY_HANDLER].values())))
 
 
 ROUTES = (

@@ -54,6 +54,7 @@ MAX_JOBS = 100_000
 #: Each job that a write examines counts as this many bytes, so that one write examines at most a thousand jobs.
 _JOB_BYTES = BATCH_BYTES // 1000
 _REQUEST = BodyDecoder(ResultsRequest)
+STREAMS: web.AppKey[CompletionStreams] = web.AppKey("result_streams")
 
 
 class CompletionStreams:
@@ -364,7 +365,7 @@ async def stream(api: Api, request: web.Request) -> web.StreamResponse:
         raise NotLeader(api.services.replica.leader_id)
     session = wanted.session and api.caller.scoped(wanted.session)
     response = live_response("application/octet-stream")
-    results = api.streams.open(session)
+    results = request.app[STREAMS].open(session)
     try:
         for job, cursor in cursors.items():
             results.add(job, cursor)
@@ -375,7 +376,7 @@ async def stream(api: Api, request: web.Request) -> web.StreamResponse:
     except ConnectionError:
         pass  # the reader went away; it reconnects with its cursors, here or elsewhere
     finally:
-        api.streams.forget(session, results)
+        request.app[STREAMS].forget(session, results)
     return response
 
 
