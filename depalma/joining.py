@@ -15,7 +15,7 @@ import hmac
 import re
 import ssl
 from collections.abc import Container
-from typing import TYPE_CHECKING, BinaryIO
+from typing import BinaryIO
 
 import msgspec
 from msgspec import Struct
@@ -24,12 +24,10 @@ from depalma.config import Secrets
 from depalma.errors import ConfigError, DepalmaError
 from depalma.model import saved_text
 from depalma.model.code_tree import sign
+from depalma.model.hosts import Revocations
 from depalma.security.certificates import member_of
 from depalma.security.tokens import proof, token_hash
 from depalma.security.trust import MastersOnly
-
-if TYPE_CHECKING:
-    from depalma.state.host_trust import Revocations
 
 _PREFIX = "depalma-join-1."
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")

@@ -89,7 +89,7 @@ MAY_IMPORT = {
     "streams": "security",
     "blob_files": "files",
     "state": "",
-    "joining": "config security state",
+    "joining": "config security",
     "scheduler": "state",
     "dispatcher": "scheduler state",
     "consensus": "event_loop files security",
@@ -229,9 +229,12 @@ def module_name(path: Path) -> str:
     return ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
 
 
-@pytest.mark.parametrize(("within", "with_annotations"), [("", False), ("client/", True)], ids=["all", "client"])
+@pytest.mark.parametrize(
+    ("within", "with_annotations"),
+    [("", False), *((part, True) for part in ("agent/", "client/", "master/api/", "master/blobs/"))],
+)
 def test_no_modules_import_each_other_in_a_circle(within: str, with_annotations: bool) -> None:
-    """Imports inside functions count too: they only hide a circle. In the client, so do those for annotations alone."""
+    """Imports inside functions count too: they only hide a circle. In some parts, so do those for annotations alone."""
     paths = {module_name(path): path for path in MODULES if name_of(path).startswith(within)}
     graph = graphlib.TopologicalSorter[str]()
     for module, path in paths.items():

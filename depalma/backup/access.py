@@ -9,9 +9,9 @@ from __future__ import annotations
 from msgspec import Struct
 from msgspec.structs import replace
 
+from depalma.model.hosts import Revocations
 from depalma.state.cluster_state import ClusterState
 from depalma.state.handlers.readers import drop_reader
-from depalma.state.host_trust import Revocations
 from depalma.state.users import User, Users
 
 

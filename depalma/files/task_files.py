@@ -19,7 +19,7 @@ from typing import IO, NamedTuple
 from blake3 import blake3
 
 from depalma.errors import ArchiveError
-from depalma.files import archive, links, names, tar_headers, walker
+from depalma.files import archive, links, names, walker
 from depalma.files.archive import Limits
 from depalma.files.globs import matches
 from depalma.files.gzip_blocks import BLOCK_BYTES, GzipBlocks
@@ -169,7 +169,7 @@ class _Packer:
             yield piece
         if size_bytes != data.size_bytes:
             raise walker.Changed
-        self._packed.write(tar_headers.padding(size_bytes))
+        self._packed.write(bytes(-size_bytes % tarfile.BLOCKSIZE))
 
     def _add_header(
         self,
@@ -181,14 +181,15 @@ class _Packer:
         size_bytes: int = 0,
     ) -> bytes:
         """Writes the header of a member, with its time in nanoseconds. Returns what of it counts for `contents`."""
-        mode = walker.mode_of(status)
-        facts = ascii((name, kind, link, size_bytes, mode & 0o100, headers)).encode()
+        info = tarfile.TarInfo(name)
+        info.type, info.linkname, info.size, info.mode = kind, link, size_bytes, walker.mode_of(status)
+        facts = ascii((name, kind, link, size_bytes, info.mode & 0o100, headers)).encode()
         # A job's script is written anew for each submission. Without times, equal scripts are stored only once.
         if name.partition("/")[0] != OWN_DIRECTORY:
             seconds, nanoseconds = divmod(abs(status.st_mtime_ns), 10**9)
             headers["mtime"] = f"{'-' if status.st_mtime_ns < 0 else ''}{seconds}.{nanoseconds:09}"
-        stored_name = f"{name}/" if kind == tarfile.DIRTYPE else name
-        self._packed.write(tar_headers.header(stored_name, kind, mode, size_bytes, link, headers))
+        info.pax_headers = headers
+        self._packed.write(info.tobuf(tarfile.PAX_FORMAT))
         return facts
 
 

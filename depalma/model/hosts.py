@@ -230,3 +230,18 @@ class HealthReport(Struct, frozen=True, array_like=True, gc=False):
     at: float  #: its wall clock
     problems: tuple[HostProblem, ...] = ()
     hanging: tuple[tuple[int, int, int], ...] = ()  #: attempts that have waited for a file system since their start
+
+
+class Revocations(Struct, frozen=True, array_like=True, gc=False):
+    """What was revoked: only names and hashes, never a secret.
+
+    Replaced as a whole at each change. Nothing is ever taken out, also if a name is used again.
+    """
+
+    hosts: tuple[str, ...] = ()  #: a name for each revocation
+    keys: tuple[str, ...] = ()  #: hashes of host keys
+    tokens: tuple[str, ...] = ()  #: hashes of the agents' common tokens
+
+    def generation(self, host: str) -> int:
+        """Returns how often the name was revoked; a host's own token depends on it."""
+        return self.hosts.count(host)

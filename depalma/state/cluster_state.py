@@ -10,13 +10,14 @@ from depalma.model import JobSpec, MasterAddress
 from depalma.model.checkpoints import Restore
 from depalma.model.code_tree import CodeEntry, code_tree_at, tree_digest
 from depalma.model.data_sets import DataSet
+from depalma.model.hosts import Revocations
 from depalma.model.progress import TaskSample
 from depalma.model.storage_holds import StorageHold
 from depalma.state.audit import KEEP_ENTRIES, AuditEntry
 from depalma.state.commands.base import Origin
 from depalma.state.event_log import Detail, EventLog
 from depalma.state.handlers.timers import Timers
-from depalma.state.host_trust import Invitation, Revocations
+from depalma.state.host_trust import Invitation
 from depalma.state.hosts import Host
 from depalma.state.invariants import check
 from depalma.state.jobs import Job

@@ -16,7 +16,7 @@ import pytest
 
 from depalma.client.task_archives import pack_inputs
 from depalma.errors import ArchiveError
-from depalma.files import archive, tar_headers, task_files
+from depalma.files import archive, task_files
 from depalma.files.chunking import manifest_of
 from tests.support import random_directories
 from tests.support.directories import output_members, write_files
@@ -162,21 +162,6 @@ def test_small_files_keep_their_chunks_when_one_is_added_before_them(tmp_path: P
     chunks = manifest_of(packed(task_files.input_members([state]), compress=False))
 
     assert sum(chunk.size_bytes for chunk in chunks if chunk.hash not in known) < chunks.size_bytes / 5
-
-
-@pytest.mark.parametrize("size_bytes", [0, 1000, 8**11 - 1, 8**11])
-@pytest.mark.parametrize("extended", [{}, {"mtime": "-1.000000005", archive.ALIAS_HEADER: "ä/b"}])
-def test_headers_are_those_of_the_standard_library(size_bytes, extended):
-    # Among these lengths are those at which the length of a record gains a digit.
-    long_names = ["n" * length for length in (100, 101, *range(985, 995))]
-    for name in ("a", "a/\n", "\udcff", *("ä" + "n" * length for length in range(85, 95)), *long_names):
-        for link in ("", name):
-            info = tarfile.TarInfo(name)
-            info.size, info.mode, info.linkname, info.pax_headers = size_bytes, 0o640, link, extended
-
-            header = tar_headers.header(name, tarfile.REGTYPE, 0o640, size_bytes, link, extended)
-
-            assert header == info.tobuf(tarfile.PAX_FORMAT)
 
 
 @pytest.mark.parametrize("compact", [False, True])

@@ -6,12 +6,13 @@ leader knows it too.
 
 from __future__ import annotations
 
+from depalma.model.hosts import Revocations
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddHost, Applied, InviteHost, JoinHost, LogCommandRejected, RevokeHost
 from depalma.state.event_log import Detail
 from depalma.state.handlers.host_lifecycle import add_host
 from depalma.state.handlers.validation import bad_digest, bad_field, name_problem, range_problem
-from depalma.state.host_trust import Invitation, Revocations
+from depalma.state.host_trust import Invitation
 
 _MAX_BY = 200
 MAX_VALID_S = 30 * 86_400.0

@@ -8,11 +8,12 @@ from depalma.model import MasterAddress
 from depalma.model.checkpoints import Restore
 from depalma.model.code_tree import CodeEntry
 from depalma.model.data_sets import DataSet
+from depalma.model.hosts import Revocations
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.audit import AuditEntry
 from depalma.state.completions import CompletionsRecord
 from depalma.state.event_log import EventRecord
-from depalma.state.host_trust import Invitation, Revocations
+from depalma.state.host_trust import Invitation
 from depalma.state.job_record import Chunk
 from depalma.state.outbox import Outgoing, Webhook
 from depalma.state.request_dedup import Answer
