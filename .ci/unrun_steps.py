@@ -1,7 +1,7 @@
 """A plugin of mypy that reports a forgotten `yield from`.
 
-A call of a function in steps (depalma/state/steps.py), or of an `ApiCall` of the client, only makes a generator. If
-that is dropped, nothing happens; if it is tested, it is always true. mypy itself accepts both.
+A call of a function in steps (depalma/master/state/steps.py), or of an `ApiCall` of the client, only makes a
+generator. If that is dropped, nothing happens; if it is tested, it is always true. mypy itself accepts both.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ from pathlib import Path
 import psutil  # bin/quickstart makes a .venv with it
 
 from depalma.model import JobSpec
-from depalma.model.protocol import Assignment
+from depalma.model.protocols.agents import Assignment
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 

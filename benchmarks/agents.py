@@ -21,7 +21,8 @@ from pathlib import Path
 import aiohttp  # bin/quickstart makes a .venv with it
 
 from depalma import __version__
-from depalma.model import HostFacts, Load, Report, protocol
+from depalma.model import HostFacts, Load, Report
+from depalma.model.protocols import agents as protocol
 
 SLOTS = 2
 FACTS = HostFacts(SLOTS, SLOTS, 8 << 30, 0, __version__, "3.11", "")

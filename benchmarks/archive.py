@@ -16,14 +16,14 @@ import tempfile
 import time
 from pathlib import Path
 
-from depalma.jobarchive import record as records  # bin/quickstart makes a .venv with it
-from depalma.jobarchive.database import Database
-from depalma.jobarchive.record import Record
-from depalma.jobarchive.search import JobQuery
+from depalma.master.jobarchive import record as records  # bin/quickstart makes a .venv with it
+from depalma.master.jobarchive.database import Database
+from depalma.master.jobarchive.record import Record
+from depalma.master.jobarchive.search import JobQuery
+from depalma.master.state.completions import Completions
+from depalma.master.state.jobs import Job
+from depalma.master.state.task_states import FAILED, LOST, SUCCEEDED
 from depalma.model import JobSpec
-from depalma.state.completions import Completions
-from depalma.state.jobs import Job
-from depalma.state.task_states import FAILED, LOST, SUCCEEDED
 
 BEGIN = 1_700_000_000.0
 GAP_S = 10.0

@@ -32,9 +32,9 @@ from multiprocessing.connection import Connection as Pipe
 from pathlib import Path
 
 from depalma import __version__  # bin/quickstart makes a .venv with it
+from depalma.common.security.certificates import CertificateFiles
 from depalma.consensus import ConsensusError, Member, Replica, ReplicaSettings
-from depalma.local.directory import free_ports
-from depalma.security.certificates import CertificateFiles
+from depalma.deploy.local.directory import free_ports
 from tests.support.certificates import CLUSTER, throwaway_secrets
 
 #: how long a round takes

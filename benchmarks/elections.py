@@ -173,7 +173,7 @@ def told(cluster: LocalCluster) -> list[str]:
         if process.role == "master":
             log = (cluster.directory / "log" / f"{process.id}.log").read_text(errors="replace")
             lines += [f"{line[:23]} {process.id} {line[24:]}" for line in log.splitlines() if _TOLD.search(line)]
-    return sorted(line for line in lines if "depalma.master" not in line)
+    return sorted(line for line in lines if "depalma.master:" not in line)
 
 
 def main() -> int:

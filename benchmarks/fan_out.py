@@ -25,7 +25,8 @@ from chaos.cluster import ChaosCluster
 from chaos.network import Network
 from chaos.waiting import wait_until
 from depalma import Client
-from depalma.client import api_call, blobs
+from depalma.client import api_call
+from depalma.client.transfers import blobs
 
 MASTERS = ["m1", "m2", "m3"]
 HOSTS = [f"h{number}" for number in range(1, 9)]

@@ -16,11 +16,11 @@ import time
 from rows import print_row
 
 import depalma
-from depalma.dispatcher import HostOffer, parts, plan
+from depalma.master.scheduler.dispatcher import HostOffer, parts, plan
+from depalma.master.state import commands as c
+from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import HostFacts, JobSpec, Report
-from depalma.model.cards import Card
-from depalma.state import commands as c
-from depalma.state.machine import ClusterStateMachine
+from depalma.model.machines.gpus import Card
 
 GIB = 1 << 30
 MODELS = [("NVIDIA GeForce RTX 4090", 24), ("NVIDIA RTX A6000", 48), ("NVIDIA A100-SXM4-80GB", 80)]

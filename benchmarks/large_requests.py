@@ -26,11 +26,11 @@ from typing import Any
 import aiohttp  # bin/quickstart makes a .venv with it
 import msgspec
 
-from depalma.api.route import Mode
-from depalma.master import Master, spare_old_objects
+from depalma.master.api.route import Mode
+from depalma.master.daemon import Master, spare_old_objects
+from depalma.master.state import commands as c
+from depalma.master.web.app import ROUTES
 from depalma.model import Dependency
-from depalma.state import commands as c
-from depalma.web.app import ROUTES
 
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 from tests.support.large_commands import AT, SHAPES, Shape, post_for, spec

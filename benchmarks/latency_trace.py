@@ -39,13 +39,13 @@ def commit(of: str) -> list[Hop]:
 
 
 HOPS = [
-    Hop("client", ">client.single_calls:SingleCalls.submit", "pickles the function, makes the job"),
+    Hop("client", ">client.submission.single_calls:SingleCalls.submit", "pickles the function, makes the job"),
     Hop("client", ">client.http.connections:HttpConnection.request", "encodes it"),
-    Hop("leader", ">http_server:HttpServerConnection.data_received", "wakes with the message"),
-    Hop("leader", ">master:Master.execute", "decodes and checks the job"),
+    Hop("leader", ">common.http_server:HttpServerConnection.data_received", "wakes with the message"),
+    Hop("leader", ">master.daemon:Master.execute", "decodes and checks the job"),
     Hop("leader", ">consensus.core:Core.propose", "chooses the host"),
     *commit("submission and assignment"),
-    Hop("leader", ">leader.agent_session:AgentSession._write", "applies both, makes the order"),
+    Hop("leader", ">master.leader.agent_session:AgentSession._write", "applies both, makes the order"),
     Hop("agent", ">agent.driver:Agent.receive", "wakes with the order"),
     Hop("agent", ">agent.workers.worker_handle:WorkerHandle.send", "chooses the worker"),
     Hop("worker", "", "wakes, sets up the job, loads the function"),
@@ -53,8 +53,8 @@ HOPS = [
     Hop("agent", "<agent.session:LeaderSession._report_frames", "keeps and encodes the report"),
     Hop("leader", ">consensus.core:Core.propose", "wakes with the report"),
     *commit("the result"),
-    Hop("leader", "<api.routes.result_streams:CompletionStream._collect", "applies it, makes the frame"),
-    Hop("client", ">client.futures:LoneFuture.deliver", "the thread of results wakes"),
+    Hop("leader", "<master.api.routes.result_streams:CompletionStream._collect", "applies it, makes the frame"),
+    Hop("client", ">client.executors.futures:LoneFuture.deliver", "the thread of results wakes"),
     Hop("caller", "", "wakes with the value"),
 ]
 

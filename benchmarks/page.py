@@ -51,7 +51,7 @@ from turns import plain_ratio, rates_of_turn, ratio_at_equal_speed
 
 from depalma import LocalCluster
 from depalma.agent.monitor.process_tree import descendants
-from depalma.config import Settings
+from depalma.common.config import Settings
 
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 from tests.browser.driver import COMPLETE, READY, call, chromium, sign_in, visit

@@ -24,7 +24,7 @@ from pathlib import Path
 from rows import print_row
 
 from depalma import Client, LocalCluster
-from depalma.files.package_files import uv_program
+from depalma.common.files.package_files import uv_program
 
 #: As many patterns, and of the same kinds, as in the usual .gitignore for Python.
 GITIGNORE = "".join(f"build{n}/\n*.tmp{n}\n.tool{n}\n*.x{n}[cod]\ndocs/out{n}/\n" for n in range(25))

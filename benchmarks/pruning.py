@@ -83,7 +83,7 @@ def with_optuna(curves: list[list[float]]) -> tuple[int, float]:
 
 def steps_without_delay(curves: list[list[float]]) -> int:
     """Returns the steps that the rule of `prune` lets run if each trial stops at the report by which it is judged."""
-    from depalma.model.halving import Ladder, rung_of
+    from depalma.model.submission.pruning import Ladder, rung_of
 
     ladder, waiting, total = Ladder(), list(range(len(curves))), 0
     running: dict[int, int] = {}

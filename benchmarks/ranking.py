@@ -27,21 +27,21 @@ from typing import Any
 from rows import print_row
 
 from depalma import LocalCluster, items
-from depalma.backup import master_directories
 from depalma.consensus import recovery
 from depalma.consensus.snapshot_format import Header
-from depalma.jobarchive import record as records
-from depalma.jobarchive.arguments import ArgumentReader, results_to_archive
-from depalma.jobarchive.database import Database
-from depalma.local import directory as folder
+from depalma.deploy.local import directory as folder
+from depalma.master.backup import master_directories
+from depalma.master.jobarchive import record as records
+from depalma.master.jobarchive.arguments import ArgumentReader, results_to_archive
+from depalma.master.jobarchive.database import Database
+from depalma.master.state.completions import Completions
+from depalma.master.state.jobs import Job
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.master.state.steps import at_once
+from depalma.master.state.task_states import SUCCEEDED
 from depalma.model import JobSpec, Payload
 from depalma.model.jobs import Columns
-from depalma.model.map_rows import argument_of
-from depalma.state.completions import Completions
-from depalma.state.jobs import Job
-from depalma.state.machine import ClusterStateMachine
-from depalma.state.steps import at_once
-from depalma.state.task_states import SUCCEEDED
+from depalma.model.submission.map_rows import argument_of
 
 LINE, COLUMNS = "python train.py --lr {1} --seed {2}", Columns(count=2, in_rows=True)
 WORKS = {"show": "`show --sort`", "jobs": "`jobs --sort`", "all_rows": "`client.compare`, all rows with parameters"}

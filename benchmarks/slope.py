@@ -23,10 +23,10 @@ from collections.abc import Callable, Iterator
 
 import state as states
 
-from depalma.dispatcher import HostOffer, plan  # bin/quickstart makes a .venv with it
+from depalma.master.scheduler.dispatcher import HostOffer, plan  # bin/quickstart makes a .venv with it
+from depalma.master.state import commands
+from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import Dependency
-from depalma.state import commands
-from depalma.state.machine import ClusterStateMachine
 
 #: Tasks that end between two rounds.
 ENDING = 20

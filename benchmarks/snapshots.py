@@ -32,13 +32,13 @@ from urllib.parse import urlsplit
 import state as states
 
 from depalma import LocalCluster, __version__  # bin/quickstart makes a .venv with it
-from depalma.backup import master_directories
 from depalma.consensus import recovery
 from depalma.consensus.snapshot_format import Header
-from depalma.local import directory as folder
+from depalma.deploy.local import directory as folder
+from depalma.master.backup import master_directories
+from depalma.master.state import commands
+from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import Payload, Report
-from depalma.state import commands
-from depalma.state.machine import ClusterStateMachine
 
 QUEUED, FINISHED = 1_000_000, 200_000
 #: snapshots are asked for, and nothing is forgotten: the jobs are as old as the clock

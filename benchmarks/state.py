@@ -18,11 +18,11 @@ import time
 from collections.abc import Callable
 
 from depalma import __version__  # bin/quickstart makes a .venv with it
-from depalma.dispatcher import HostOffer, plan
+from depalma.master.scheduler.dispatcher import HostOffer, plan
+from depalma.master.state import commands
+from depalma.master.state.commands import AssignTasks
+from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import HostFacts, JobSpec, Payload, Report
-from depalma.state import commands
-from depalma.state.commands import AssignTasks
-from depalma.state.machine import ClusterStateMachine
 
 FACTS = HostFacts(2, 2, 8 << 30, 0, __version__, "3.11", "10.0.0.1")
 RESULT = b"\x80\x05\x95\x03\x00\x00\x00\x00\x00\x00\x00K\x2a."

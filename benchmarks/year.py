@@ -30,7 +30,7 @@ import msgspec
 import psutil
 
 if TYPE_CHECKING:
-    from depalma.master import Master
+    from depalma.master.daemon import Master
     from depalma.model import JobSpec
 
 DAY_S, HOSTS, USERS = 86_400, 30, 20
@@ -58,7 +58,8 @@ def be_agents(directory: Path, program: str, *words: str) -> None:
     else:
         import agents
 
-        from depalma.model import Report, protocol
+        from depalma.model import Report
+        from depalma.model.protocols import agents as protocol
 
         class QuickAgent(agents.Agent):
             def take(self, frame: protocol.ToAgent) -> None:
@@ -82,9 +83,9 @@ class Lab:
 
     async def day(self, number: int) -> None:
         """Runs the jobs of a day, and what is due in it."""
-        from depalma.leader.retention import JobRetention
-        from depalma.state.commands import SubmitJob
-        from depalma.state.commands.base import Origin
+        from depalma.master.leader.retention import JobRetention
+        from depalma.master.state.commands import SubmitJob
+        from depalma.master.state.commands.base import Origin
 
         master, first = self.master, self.master.state.next_job
         await self._change_code(number)
@@ -119,7 +120,7 @@ class Lab:
 
     async def _change_code(self, day: int) -> None:
         from depalma.archive import pack
-        from depalma.state.commands import AddCode
+        from depalma.master.state.commands import AddCode
 
         source = self.folder / "model.py"
         source.write_text(f"DAY = {day}\n" + Path(__file__).read_text())
@@ -139,7 +140,7 @@ class Lab:
                 assert answer.ok, text
 
     def _skip_samples(self, step_s: int, for_s: int) -> None:
-        from depalma.history.database import HistoryDatabase, HistoryRows
+        from depalma.master.history.database import HistoryDatabase, HistoryRows
 
         now = int(time.time()) // step_s * step_s
         sums = [step_s * level for level in (1, 200, 1000, 240, HOSTS)]
@@ -202,10 +203,10 @@ def disk_bytes(directory: Path, pattern: str, seen: set[int]) -> int:
 
 def make_master(directory: Path) -> Master:
     """Writes cluster file and secrets. Leases are long, and the simulated agents need not follow the code log."""
-    from depalma import config
-    from depalma.local.directory import free_ports
-    from depalma.master import Master, spare_old_objects
-    from depalma.security import secret_files
+    from depalma.common import config
+    from depalma.common.security import secret_files
+    from depalma.deploy.local.directory import free_ports
+    from depalma.master.daemon import Master, spare_old_objects
 
     port, raft_port = free_ports(2)
     hosts = [{"name": f"s{number}", "slots": 100, "groups": ["simulated"]} for number in range(HOSTS - 1)]

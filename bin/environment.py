@@ -33,7 +33,7 @@ def _suffices() -> bool:
     """Returns whether this Python can run every program of the package."""
     try:
         import depalma.ctl.main
-        import depalma.master
+        import depalma.master.daemon
         import depalma.remote  # noqa: F401
     except ImportError, SyntaxError:
         return False

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from msgspec import inspect
 
-from depalma.web.app import ROUTES
+from depalma.master.web.app import ROUTES
 
 MODULE = Path(__file__).parents[1] / "depalma" / "client" / "routes" / "json_types.py"
 HEAD = '''"""The answers of the masters as decoded JSON, for mypy. `bin/make_json_types.py` writes this file.

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from depalma.api.route_permissions import Permission
-from depalma.web.app import ROUTES
+from depalma.master.api.route_permissions import Permission
+from depalma.master.web.app import ROUTES
 
 PAGE = Path(__file__).parents[1] / "docs" / "reference" / "permissions.md"
 HEAD = """\

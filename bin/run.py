@@ -16,7 +16,7 @@ from pathlib import Path
 
 import environment
 
-PROGRAMS = {"master": "depalma.master", "agent": "depalma.remote", "ctl": "depalma.ctl.__main__"}
+PROGRAMS = {"master": "depalma.master.daemon", "agent": "depalma.remote", "ctl": "depalma.ctl.__main__"}
 
 
 def main() -> int:

@@ -14,8 +14,8 @@ import msgspec
 from chaos.network import Network
 from chaos.shell import run
 from chaos.workstation import USER, Init, Workstation, sweep
-from depalma import config as cluster_file
 from depalma.client.client import Client
+from depalma.common import config as cluster_file
 from depalma.deploy import plan
 from depalma.deploy.messages import Action, DaemonReport, HelperReply, HelperRequest, decode_reply, encode
 

@@ -16,13 +16,13 @@ import msgspec
 from chaos.network import Network
 from chaos.small_master import FIELDS, NAMESPACE
 from chaos.waiting import wait_until
-from depalma.api.schemas import MasterStatus
-from depalma.blobs.service import master_token
 from depalma.client.client import Client
-from depalma.local.forked_daemons import DaemonForkServer
-from depalma.local.processes import Daemon, stop_all
+from depalma.deploy.local.forked_daemons import DaemonForkServer
+from depalma.deploy.local.processes import Daemon, stop_all
+from depalma.master.api.schemas import MasterStatus
+from depalma.master.blobs.service import master_token
 from depalma.model import MasterView
-from depalma.model.hosts import host_and_port
+from depalma.model.machines.hosts import host_and_port
 from tests.support.certificates import throwaway_secrets
 
 PORT, RAFT_PORT = 7070, 7071

@@ -12,9 +12,9 @@ import msgspec
 from chaos.damage import segments
 from depalma.consensus.envelope import unpack
 from depalma.consensus.journal import EntryRecord, read_group
-from depalma.state import commands
-from depalma.state.commands import LogCommandRejected
-from depalma.state.machine import ClusterStateMachine, UnknownLogCommand, digest_of
+from depalma.master.state import commands
+from depalma.master.state.commands import LogCommandRejected
+from depalma.master.state.machine import ClusterStateMachine, UnknownLogCommand, digest_of
 
 #: rare inputs for a decoder: empty, extreme values, deep nesting, a length without data
 _SPLINTERS = (

@@ -13,8 +13,8 @@ from typing import Any
 
 from chaos import network, variants
 from chaos.failpoints import DyingDisk
-from depalma import master
 from depalma.consensus import ReplicaSettings, replica
+from depalma.master import daemon
 
 #: field of ReplicaSettings → its environment variable
 FIELDS = {"segment_bytes": "DEPALMA_CHAOS_SEGMENT_BYTES", "keep_entries": "DEPALMA_CHAOS_KEEP_ENTRIES"}
@@ -25,10 +25,10 @@ def main() -> int:
     """Runs depalma-master as the environment says."""
     network.enter(os.environ[NAMESPACE])
     sizes: dict[str, Any] = {field: int(os.environ[name]) for field, name in FIELDS.items() if name in os.environ}
-    vars(master)["ReplicaSettings"] = partial(ReplicaSettings, **sizes)  # where the master creates its settings
+    vars(daemon)["ReplicaSettings"] = partial(ReplicaSettings, **sizes)  # where the master creates its settings
     vars(replica)["FileDisk"] = DyingDisk
     variants.install()
-    return master.main()
+    return daemon.main()
 
 
 if __name__ == "__main__":

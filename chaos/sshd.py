@@ -16,8 +16,8 @@ from types import TracebackType
 from chaos.network import Network
 from chaos.shell import run
 from chaos.waiting import wait_until
-from depalma.local.processes import ProcessIdentity, descendants, send, stat
-from depalma.model.hosts import host_and_port
+from depalma.deploy.local.processes import ProcessIdentity, descendants, send, stat
+from depalma.model.machines.hosts import host_and_port
 
 #: The privilege separation directory of Debian's sshd.
 _SEPARATION = Path("/run/sshd")

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from chaos import hiding_tasks, task_log
 from depalma.client.client import Client
-from depalma.client.job import JobHandle
+from depalma.client.jobs.handles import JobHandle
 from depalma.model import TaskView
 from tests.support.history import History
 

@@ -12,14 +12,14 @@ import msgspec
 
 from chaos.poison import poison
 from depalma.consensus.replica import Replica
-from depalma.leader.leases import Leases
-from depalma.master import Master
+from depalma.master.daemon import Master
+from depalma.master.leader.leases import Leases
+from depalma.master.state.commands import AnyLogCommand, Applied, CommitCheckpoint, LogCommandRejected
+from depalma.master.state.commands.base import Origin
+from depalma.master.state.handlers import checkpoints
+from depalma.master.state.machine import ClusterStateMachine, Outcome
+from depalma.master.state.steps import Steps
 from depalma.model import HostFacts
-from depalma.state.commands import AnyLogCommand, Applied, CommitCheckpoint, LogCommandRejected
-from depalma.state.commands.base import Origin
-from depalma.state.handlers import checkpoints
-from depalma.state.machine import ClusterStateMachine, Outcome
-from depalma.state.steps import Steps
 
 #: a file; the leader proposes a malformed command before one command in `ONE_IN`, and adds a line to the file each time
 POISON = "DEPALMA_CHAOS_POISON"

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from depalma.local.processes import pause_s
+from depalma.deploy.local.processes import pause_s
 
 
 class TooLate(AssertionError):

@@ -28,7 +28,7 @@ import os
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from depalma import own_variables as own_variables  # It notes the variables of this moment.
+from depalma.common import own_variables as own_variables  # It notes the variables of this moment.
 from depalma.integrations import joblib_registration
 
 if TYPE_CHECKING:
@@ -37,21 +37,22 @@ if TYPE_CHECKING:
     from depalma.client.aio import AsyncJobHandle as AsyncJobHandle
     from depalma.client.aio import AsyncTaskHandle as AsyncTaskHandle
     from depalma.client.client import Client
-    from depalma.client.exec import ExecResult as ExecResult
-    from depalma.client.executor import Executor
+    from depalma.client.executors.executor import Executor
+    from depalma.client.executors.futures import TaskFuture
     from depalma.client.forwarding.port_forward import PortForward as PortForward
-    from depalma.client.futures import TaskFuture
     from depalma.client.gang_secret import gang_secret as gang_secret
-    from depalma.client.graphs import Graph as Graph
-    from depalma.client.graphs import GraphError
     from depalma.client.in_task import checkpoint as checkpoint
     from depalma.client.in_task import should_stop as should_stop
-    from depalma.client.job import JobHandle as JobHandle
-    from depalma.client.job import TaskHandle as TaskHandle
+    from depalma.client.jobs.handles import JobHandle as JobHandle
+    from depalma.client.jobs.handles import TaskHandle as TaskHandle
     from depalma.client.methods.cluster import CodeVersion as CodeVersion
     from depalma.client.options import JobOptions
-    from depalma.client.progress import progress
+    from depalma.client.output.progress import progress
     from depalma.client.reporting import report as report
+    from depalma.client.sessions.exec import ExecResult as ExecResult
+    from depalma.client.submission.graphs import Graph as Graph
+    from depalma.client.submission.graphs import GraphError
+    from depalma.deploy.local import LocalCluster
     from depalma.errors import (
         ArchiveError,
         CheckpointFailed,
@@ -67,8 +68,7 @@ if TYPE_CHECKING:
         RemoteError,
         TaskPruned,
     )
-    from depalma.local import LocalCluster
-    from depalma.model.requirements import BadRequirements
+    from depalma.model.software.requirements import BadRequirements
     from depalma.shipping.stored_value import StoredValue as StoredValue
 
 __version__ = "0.7.0"  # the build reads it from here
@@ -79,24 +79,24 @@ _HOME = {
     "AsyncClient": "depalma.client.aio",
     "AsyncJobHandle": "depalma.client.aio",
     "AsyncTaskHandle": "depalma.client.aio",
-    "Executor": "depalma.client.executor",
+    "Executor": "depalma.client.executors.executor",
     "gang_secret": "depalma.client.gang_secret",
-    "LocalCluster": "depalma.local",
-    "TaskFuture": "depalma.client.futures",
-    "JobHandle": "depalma.client.job",
-    "TaskHandle": "depalma.client.job",
-    "progress": "depalma.client.progress",
+    "LocalCluster": "depalma.deploy.local",
+    "TaskFuture": "depalma.client.executors.futures",
+    "JobHandle": "depalma.client.jobs.handles",
+    "TaskHandle": "depalma.client.jobs.handles",
+    "progress": "depalma.client.output.progress",
     "report": "depalma.client.reporting",
     "checkpoint": "depalma.client.in_task",
     "should_stop": "depalma.client.in_task",
     "CheckpointFailed": "depalma.errors",
     "JobOptions": "depalma.client.options",
-    "Graph": "depalma.client.graphs",
+    "Graph": "depalma.client.submission.graphs",
     "AsyncGraph": "depalma.client.aio",
-    "GraphError": "depalma.client.graphs",
+    "GraphError": "depalma.client.submission.graphs",
     "CodeVersion": "depalma.client.methods.cluster",
     "PortForward": "depalma.client.forwarding.port_forward",
-    "ExecResult": "depalma.client.exec",
+    "ExecResult": "depalma.client.sessions.exec",
     "DepalmaError": "depalma.errors",
     "NoLeader": "depalma.errors",
     "Rejected": "depalma.errors",
@@ -110,7 +110,7 @@ _HOME = {
     "RemoteError": "depalma.errors",
     "StoredValue": "depalma.shipping.stored_value",
     "ArchiveError": "depalma.errors",
-    "BadRequirements": "depalma.model.requirements",
+    "BadRequirements": "depalma.model.software.requirements",
 }
 
 #: Without the classes that only a client makes, such as JobHandle; these can be imported by name.

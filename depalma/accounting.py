@@ -1,5 +1,5 @@
-"""The records of what jobs have used, as `Client.accounting` returns them (see `model/accounting.py`)."""
+"""The records of what jobs have used, as `Client.accounting` returns them (see `model/api/accounting.py`)."""
 
-from depalma.model.accounting import GroupUse, HostUse, JobUse, grouped
+from depalma.model.api.accounting import GroupUse, HostUse, JobUse, grouped
 
 __all__ = ["GroupUse", "HostUse", "JobUse", "grouped"]

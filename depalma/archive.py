@@ -1,5 +1,5 @@
 """Packs archives of code, for programs that use the HTTP interface themselves (see `files/archive.py`)."""
 
-from depalma.files.archive import pack
+from depalma.common.files.archive import pack
 
 __all__ = ["pack"]

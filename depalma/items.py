@@ -2,7 +2,8 @@
 
 Layout: magic `DPI1`, count (u32), count + 1 offsets (u64, little endian, from the start of the data), the data.
 So a map with 100,000 short arguments has one value of modest size, and a master reads the argument of a task without
-decoding or unpickling the others. What stands in the data before the first item is a header (model/attachments.py).
+decoding or unpickling the others. What stands in the data before the first item is a header
+(model/data/attachments.py).
 """
 
 from __future__ import annotations

@@ -16,18 +16,18 @@ import signal
 import sys
 from pathlib import Path
 
-from depalma import config as cluster_file
 from depalma.agent.directory.agent_directory import DirectoryInUse
 from depalma.agent.directory.disk_space import DISK_ERRORS, check_place
 from depalma.agent.driver import EXIT_CUT_OFF, EXIT_FAULT, EXIT_REFUSED, Agent
 from depalma.agent.host import joining
 from depalma.agent.host.certificate import own_file
 from depalma.agent.monitor import process_tree
+from depalma.common import config as cluster_file
+from depalma.common.files.buffers import reuse_freed_memory
+from depalma.common.joining import JoinString
+from depalma.common.security.certificates import CA_FILE
+from depalma.common.security.trust import BadCA, Trust
 from depalma.errors import ConfigError
-from depalma.files.buffers import reuse_freed_memory
-from depalma.joining import JoinString
-from depalma.security.certificates import CA_FILE
-from depalma.security.trust import BadCA, Trust
 
 EXIT_USAGE, EXIT_IN_USE = 2, 5
 

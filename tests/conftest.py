@@ -18,7 +18,7 @@ from uuid import uuid4
 import psutil
 import pytest
 
-from depalma.local.forked_daemons import DaemonForkServer
+from depalma.deploy.local.forked_daemons import DaemonForkServer
 from tests.support.seeds import SEED
 
 #: Inherited by every process that a test starts, so that those that left our process tree are found too.

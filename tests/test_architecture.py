@@ -21,38 +21,61 @@ TESTS = sorted((ROOT / "tests").rglob("*.py"))
 
 IMPURE = frozenset(["time", "random", "uuid", "os", "socket", "threading", "asyncio", "subprocess", "logging"])
 PURE = (
-    "model/", "items.py", "back_off.py", "dispatcher.py", "scheduler/", "state/", "agent/core/",
-    "agent/scratch/needs.py", "agent/projects/needs.py",
-    "agent/host/load_history.py", "leader/leases.py", "leader/stalls.py",
-    "leader/failure_attribution.py", "blobs/chains.py",
-    "consensus/append_filter.py", "consensus/replication.py", "consensus/messages.py", "consensus/envelope.py",
-    "jobarchive/record.py", "jobarchive/usage.py", "jobarchive/search.py", "jobarchive/ranges.py",
-    "history/recorder.py", "web/patches.py", "api/client_hello.py", "jobarchive/results.py",
-)  # fmt: skip
+    "model/",
+    "items.py",
+    "common/back_off.py",
+    "master/scheduler/",
+    "master/state/",
+    "agent/core/",
+    "agent/scratch/needs.py",
+    "agent/projects/needs.py",
+    "agent/host/load_history.py",
+    "master/leader/leases.py",
+    "master/leader/stalls.py",
+    "master/leader/failure_attribution.py",
+    "master/blobs/chains.py",
+    "consensus/append_filter.py",
+    "consensus/replication.py",
+    "consensus/messages.py",
+    "consensus/envelope.py",
+    "master/jobarchive/record.py",
+    "master/jobarchive/usage.py",
+    "master/jobarchive/search.py",
+    "master/jobarchive/ranges.py",
+    "master/history/recorder.py",
+    "master/web/patches.py",
+    "master/api/client_hello.py",
+    "master/jobarchive/results.py",
+)
 #: Third-party package → where it may be imported (prefixes below depalma/).
 HOMES = {
     "pysyncobj": ("consensus/",),
-    "rich": ("ctl/", "client/progress_bar.py"),
+    "rich": ("ctl/", "client/output/progress_bar.py"),
     "psutil": ("remote.py", "monitor.py", "agent/", "deploy/joined_agents.py", "integrations/dask_processes.py"),
     "click": ("ctl/",),
-    "uvloop": ("master.py", "consensus/"),
-    "yaml": ("files/yaml_files.py", "client/context_file.py", "ctl/", "local/"),
+    "uvloop": ("master/daemon.py", "consensus/"),
+    "yaml": ("common/files/yaml_files.py", "client/connecting/context_file.py", "ctl/", "deploy/local/"),
     "cloudpickle": ("client/", "agent/", "shipping/", "integrations/dask_"),
     "cryptography": (
         "ctl/slurm/step_identity.py",
-        "security/certificates.py",
+        "common/security/certificates.py",
     ),
     "asyncssh": ("agent/ssh/server.py", "agent/ssh/sessions.py"),
     "huggingface_hub": ("client/hub/program.py",),
     "pynvml": ("agent/gpus/nvml_probe.py",),
-    "pathspec": ("model/ignore_rules.py",),
-    "blake3": ("model/manifests.py", "files/task_files.py", "leader/reuse/"),
-    "uv": ("files/package_files.py",),
-    "packaging": ("files/package_files.py", "files/package_builds.py", "client/project/", "agent/images/"),
-    "tomli": ("client/project/request.py", "files/package_builds.py", "agent/images/package_settings.py"),
-    "tomli_w": ("files/code_archive.py", "client/project/", "files/package_builds.py"),
-    "urllib3": ("files/http_downloads.py",),
-    "pyfastcdc": ("files/chunking.py",),
+    "pathspec": ("model/data/ignore_rules.py",),
+    "blake3": ("model/data/manifests.py", "common/files/task_files.py", "master/leader/reuse/"),
+    "uv": ("common/files/package_files.py",),
+    "packaging": (
+        "common/files/package_files.py",
+        "common/files/package_builds.py",
+        "client/project/",
+        "agent/images/",
+    ),
+    "tomli": ("client/project/request.py", "common/files/package_builds.py", "agent/images/package_settings.py"),
+    "tomli_w": ("common/files/code_archive.py", "client/project/", "common/files/package_builds.py"),
+    "urllib3": ("common/files/http_downloads.py",),
+    "pyfastcdc": ("common/files/chunking.py",),
     "distributed": ("integrations/dask.py", "integrations/dask_processes.py"),
     "dask": ("integrations/dask_caller.py", "integrations/dask_processes.py"),
     "joblib": ("integrations/joblib_backend.py",),
@@ -60,13 +83,13 @@ HOMES = {
     "snakemake_interface_common": ("integrations/snakemake_executor.py",),
     "snakemake_interface_executor_plugins": ("integrations/snakemake_executor.py",),
     **dict.fromkeys(("jupyter_server", "jupyterlab", "tornado", "traitlets"), ("ctl/notebook/on_host.py",)),
-    "sqlite3": ("jobarchive/", "history/", "backup/databases.py"),
+    "sqlite3": ("master/jobarchive/", "master/history/", "master/backup/databases.py"),
 }
 #: Small modules of values that every package may import.
 SHARED = ("errors", "items", "model", "back_off", "own_variables")
 #: It knows today's form of whatever it upgrades, and each package calls it where an old form comes in.
 UPGRADES = "upgrades"
-#: Each package or top-level module, and the further ones that it may import, also for annotations. A package imports
+#: Each part (see `part_of_name`), and the further ones that it may import, also for annotations. A part imports
 #: only those above it, so none import each other.
 MAY_IMPORT = {
     "errors": "",
@@ -91,7 +114,6 @@ MAY_IMPORT = {
     "state": "",
     "joining": "config security",
     "scheduler": "state",
-    "dispatcher": "scheduler state",
     "consensus": "event_loop files security",
     "client": "files images request_trace security shipping streams",
     "integrations": "client shipping",
@@ -105,20 +127,20 @@ MAY_IMPORT = {
     "jobarchive": "blobs event_loop state",
     "audit": "event_loop files jobarchive state",
     "history": "event_loop jobarchive state",
-    "leader": "blob_files blobs config consensus dispatcher event_loop files jobarchive joining scheduler security "
-    "state",
+    "leader": "blob_files blobs config consensus event_loop files jobarchive joining scheduler security state",
     "api": "audit blob_files blobs config consensus event_loop files history http_server images jobarchive joining "
     "leader request_trace scheduler security shipping state",
     "web": "api consensus http_server security",
     "backup": "audit blob_files blobs client config consensus deploy files history jobarchive security state",
-    "master": "api audit backup blobs config consensus event_loop history http_server jobarchive leader loop_errors "
+    "daemon": "api audit backup blobs config consensus event_loop history http_server jobarchive leader loop_errors "
     "scheduler security state web",
     "ctl": "backup blobs client config deploy files joining local security shipping streams",
-    "testing": "backup consensus dispatcher state",
+    "testing": "backup consensus scheduler state",
+    "__main__": "daemon",
     "__init__": "client integrations local shipping",
 }
 #: What runs beside the agent and must come up fast, and alone: nothing but the standard library and itself.
-ALONE = ("monitor.py", "agent/monitor/", "model/amounts.py", "model/shell_variables.py")
+ALONE = ("monitor.py", "agent/monitor/", "model/text/amounts.py", "model/attempts/shell_variables.py")
 
 
 def name_of(path: Path) -> str:
@@ -193,7 +215,14 @@ def test_third_party_packages_stay_at_home(package: str) -> None:
 
 
 def part_of(path: Path) -> str:
-    return path.relative_to(PACKAGE).parts[0].removesuffix(".py")
+    return part_of_name(".".join(path.relative_to(ROOT).with_suffix("").parts))
+
+
+def part_of_name(name: str) -> str:
+    """Returns the part that holds a dotted name: a name at the top, or a room of `common`, `master` or `deploy`."""
+    _, first, second, *_ = *name.split("."), ""
+    is_room = first in ("common", "master") or (first == "deploy" and second in ("local", "service"))
+    return second if is_room else first
 
 
 def parts_imported_by(part: str) -> dict[str, str]:
@@ -202,7 +231,7 @@ def parts_imported_by(part: str) -> dict[str, str]:
     for path in MODULES:
         if part_of(path) == part:
             for line, name in imports_of(path, with_annotations=True):
-                imported = name.split(".")[1] if name.startswith("depalma.") else part
+                imported = part_of_name(name) if name.startswith("depalma.") else part
                 # Plugins of other programs use the package as its users do.
                 is_public_name = part == "integrations" and imported not in MAY_IMPORT
                 if imported not in (part, "__version__", UPGRADES) and not is_public_name:
@@ -286,7 +315,7 @@ def test_what_runs_on_the_python_of_a_job_keeps_the_syntax_of_3_11() -> None:
 
 def test_a_master_loads_nothing_of_the_client() -> None:
     """Not even by way of a third module, which the rules above would miss."""
-    program = "import sys, depalma.master; print(*sys.modules)"
+    program = "import sys, depalma.master.daemon; print(*sys.modules)"
 
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=ROOT)
 
@@ -297,8 +326,8 @@ def test_a_master_loads_nothing_of_the_client() -> None:
 
 def test_monitor_and_watchdog_load_the_standard_library_only() -> None:
     allowed = (
-        "depalma.agent.monitor.", "depalma.monitor", "depalma.model.amounts.", "depalma.model.shell_variables.",
-        "depalma.security.trust.",
+        "depalma.agent.monitor.", "depalma.monitor", "depalma.model.text.amounts.",
+        "depalma.model.attempts.shell_variables.", "depalma.common.security.trust.",
     )  # fmt: skip
     found = [
         f"depalma/{name_of(path)}:{line} imports {name}"

@@ -11,7 +11,7 @@ from typing import Any
 import aiohttp
 
 from chaos.waiting import TooLate
-from depalma.web.patches import apply
+from depalma.master.web.patches import apply
 
 
 @dataclass

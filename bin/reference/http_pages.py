@@ -10,13 +10,13 @@ from typing import Any
 import msgspec
 from msgspec import inspect as types
 
-from depalma.api.previews import PREVIEW_QUERY
-from depalma.api.problems import STATUS, ProblemView
-from depalma.api.route import READ_QUERY, Mode, Route
+from depalma.master.api.previews import PREVIEW_QUERY
+from depalma.master.api.problems import STATUS, ProblemView
+from depalma.master.api.route import READ_QUERY, Mode, Route
+from depalma.master.web.app import ROUTES
+from depalma.model.api.previews import Preview
 from depalma.model.jobs import OPTIONS, JobSpec
-from depalma.model.previews import Preview
-from depalma.model.wire import ResultBatch
-from depalma.web.app import ROUTES
+from depalma.model.protocols.results import ResultBatch
 from reference import source
 from reference.markdown import link, page, prose, table
 

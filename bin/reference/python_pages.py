@@ -45,8 +45,8 @@ PAGES = {
         "Options",
         "Keywords of `client.map`, `client.command`, `client.executor` and the jobs of a graph. `client.submit` takes "
         "none of them, since its keywords go to the function. Each class also has the keywords of its base.",
-        "client.options.ChangeOptions JobOptions client.options.FunctionOptions client.executor.ExecutorOptions "
-        "client.methods.hosts.HostOptions",
+        "client.options.ChangeOptions JobOptions client.options.FunctionOptions "
+        "client.executors.executor.ExecutorOptions client.methods.hosts.HostOptions",
     ),
     "jobs.md": Page(
         "Jobs, futures and executors",
@@ -74,7 +74,7 @@ PAGES = {
         "Views",
         "The values that a client returns about jobs and the cluster. Their fields are also the keys of "
         "`depalmactl -o json`. The [types of the HTTP interface](http-types.md) include the views within them.",
-        "model.JobView model.TaskView model.HostView model.cards.GpuView model.cards.GpuHolder "
+        "model.JobView model.TaskView model.HostView model.machines.gpus.GpuView model.machines.gpus.GpuHolder "
         "model.MasterView model.EventView accounting.JobUse CodeVersion PortForward ExecResult",
     ),
     "errors.md": Page(

@@ -16,8 +16,8 @@ from chaos.lab import boot
 from chaos.network import Network
 from chaos.waiting import wait_until
 from depalma.agent.monitor import process_tree
-from depalma.local import processes
-from depalma.local.processes import ProcessIdentity, stop_all
+from depalma.deploy.local import processes
+from depalma.deploy.local.processes import ProcessIdentity, stop_all
 
 SLOTS = 2
 #: machines that boot at once; they share the processors

@@ -8,8 +8,8 @@ from functools import partial
 
 from chaos.lab.cluster import LabCluster
 from chaos.waiting import wait_until
-from depalma.local import processes
-from depalma.local.processes import ProcessIdentity
+from depalma.deploy.local import processes
+from depalma.deploy.local.processes import ProcessIdentity
 
 Repair = list[Callable[[], object]]
 _SIGNALS = {"killed": signal.SIGKILL, "restarted": signal.SIGTERM, "frozen": signal.SIGSTOP}

@@ -10,7 +10,7 @@ from typing import Any
 from chaos.lab.ledger import Ledger
 from depalma.agent.monitor.clock import boottime
 from depalma.client.client import Client
-from depalma.client.job import JobHandle
+from depalma.client.jobs.handles import JobHandle
 from depalma.model import FINAL_STATES, TaskView
 
 #: how long the tasks of a job take, in leases

@@ -17,8 +17,8 @@ from chaos.scenarios.registry import scenario
 from chaos.trial import Trial
 from chaos.waiting import wait_until
 from depalma.client.client import Client
-from depalma.client.job import JobHandle
-from depalma.model.lease import lease_times
+from depalma.client.jobs.handles import JobHandle
+from depalma.model.machines.lease import lease_times
 
 #: short leases: an agent kills its tasks after 2 s without a master, and masters move them after 3.5 s
 SETTINGS = {"lease_s": 2.0, "lease_margin": 0.75, "heartbeat_s": 0.25}

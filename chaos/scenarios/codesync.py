@@ -16,7 +16,7 @@ from chaos.trial import Trial
 from chaos.waiting import wait_until
 from depalma.client.client import Client
 from depalma.model import CodeView
-from depalma.model.manifests import CHUNKED_FROM_BYTES
+from depalma.model.data.manifests import CHUNKED_FROM_BYTES
 
 HOST = "h1"
 #: An archive that travels in one piece. Larger ones travel in chunks, as tests/chaos/test_chaos_blobs.py tests them.

@@ -18,9 +18,9 @@ from chaos.trial import Trial
 from chaos.waiting import wait_until
 from depalma.agent.core.leases import HAND_OVER_LEASE_S
 from depalma.client.client import Client
-from depalma.files import pause_file
-from depalma.local.processes import identify, send
-from depalma.model.owner_policy import HostPause
+from depalma.common.files import pause_file
+from depalma.deploy.local.processes import identify, send
+from depalma.model.machines.owner_policy import HostPause
 
 LEASE_S = 4.0
 SURVIVE_S = 30.0

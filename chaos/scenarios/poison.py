@@ -19,10 +19,10 @@ from chaos.scenarios.registry import scenario
 from chaos.trial import Trial
 from chaos.variants import POISON, POISON_SEED
 from chaos.waiting import wait_until
+from depalma.common.security.certificates import CertificateFiles
 from depalma.consensus import messages, tls
 from depalma.consensus.messages import Append, PreVote, Vote
 from depalma.model import JobSpec
-from depalma.security.certificates import CertificateFiles
 
 #: limit for the next acknowledged write
 NEXT_WRITE_S = 1.0

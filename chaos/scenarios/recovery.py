@@ -13,7 +13,7 @@ from typing import Any
 from chaos import task_log
 from chaos.scenarios.registry import scenario
 from chaos.trial import Trial
-from depalma.state.snapshot.new_cluster import NUMBERS_JUMP
+from depalma.master.state.snapshot.new_cluster import NUMBERS_JUMP
 from tests.support import client_promises
 
 #: limit for the recovery by docs/operations/restore.md until the cluster accepts writes

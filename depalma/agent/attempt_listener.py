@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.core.slot_executors import SlotExecutor
-from depalma.model.protocol import Welcome
+from depalma.model.protocols.agents import Welcome
 
 
 class Running(NamedTuple):

@@ -40,12 +40,13 @@ from depalma.agent.pace import TickPace, meter_period_s, until_wakeup_s
 from depalma.agent.parts import AgentParts
 from depalma.agent.sandboxes.layout import keys_in_reach
 from depalma.agent.slow_links import RoamingConnector
-from depalma.config import ClusterConfig, HostConfig, secrets_folder
-from depalma.files import pause_file
-from depalma.loop_errors import error_in
+from depalma.common.config import ClusterConfig, HostConfig, secrets_folder
+from depalma.common.files import pause_file
+from depalma.common.loop_errors import error_in
+from depalma.common.security.trust import Trust
 from depalma.model import AttemptRef
-from depalma.model.hosts import Isolation
-from depalma.model.protocol import (
+from depalma.model.machines.hosts import Isolation
+from depalma.model.protocols.agents import (
     AskCurves,
     AskDirectory,
     AskLeases,
@@ -67,7 +68,6 @@ from depalma.model.protocol import (
     Welcome,
     WorkersEnded,
 )
-from depalma.security.trust import Trust
 
 log = logging.getLogger(__name__)
 

@@ -37,9 +37,19 @@ from depalma.agent.monitor_link import MonitorLink
 from depalma.agent.runner import Runner, job_slot_variables
 from depalma.agent.ssh.command import server_command
 from depalma.agent.terminals.feature import viewer
+from depalma.common.streams.stream import Stream
 from depalma.model import AttemptRef
-from depalma.model import exec_protocol as talk
-from depalma.model.exec_protocol import (
+from depalma.model.protocols import exec_sessions as talk
+from depalma.model.protocols.agents import (
+    CloseExec,
+    ExecEnded,
+    ExecMessage,
+    FromExecSession,
+    OpenExec,
+    OpenTerminal,
+    ToExecSession,
+)
+from depalma.model.protocols.exec_sessions import (
     LARGE,
     MAX_SIDE,
     PER_HOST,
@@ -52,17 +62,7 @@ from depalma.model.exec_protocol import (
     ProtocolViolation,
     Sizes,
 )
-from depalma.model.protocol import (
-    CloseExec,
-    ExecEnded,
-    ExecMessage,
-    FromExecSession,
-    OpenExec,
-    OpenTerminal,
-    ToExecSession,
-)
-from depalma.model.ssh import SSH_SERVER
-from depalma.streams.stream import Stream
+from depalma.model.protocols.ssh import SSH_SERVER
 
 log = logging.getLogger(__name__)
 

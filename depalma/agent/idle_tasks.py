@@ -18,7 +18,7 @@ from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.progress.tracker import ProgressTracker
 from depalma.model import AttemptRef
-from depalma.model.protocol import GangIdle
+from depalma.model.protocols.agents import GangIdle
 
 #: Servers that wait for work stay below these.
 _BUSY_CPUS, _BUSY_GPU_PERCENT = 0.05, 5.0

@@ -18,7 +18,7 @@ from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor import takeover
 from depalma.agent.monitor.channel import Message, MonitorChannel
 from depalma.agent.monitor.deadlines import Deadlines
-from depalma.model.protocol import Welcome
+from depalma.model.protocols.agents import Welcome
 from depalma.upgrades.previous_monitor import upgraded_message
 from depalma.upgrades.values import upgraded
 

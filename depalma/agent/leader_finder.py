@@ -21,8 +21,8 @@ import aiohttp
 import msgspec
 
 from depalma import __version__
-from depalma.model.protocol import HOST_HEADER, MAX_FRAME_BYTES, SUBPROTOCOL
-from depalma.security.trust import Trust, verifying
+from depalma.common.security.trust import Trust, verifying
+from depalma.model.protocols.agents import HOST_HEADER, MAX_FRAME_BYTES, SUBPROTOCOL
 
 log = logging.getLogger(__name__)
 

@@ -24,7 +24,15 @@ from depalma.agent.output.saved_output import SavedOutput, search_output
 from depalma.agent.runner import Runner
 from depalma.agent.sampler import Sampler
 from depalma.agent.scratch.staging import StagingDirectory
-from depalma.model.protocol import (
+from depalma.model.data.working_directory import (
+    FILE_UNREADABLE,
+    FILES_REMOVED,
+    LEFT_BYTES,
+    LEFT_INDEX,
+    LIVE_FILE,
+    LIVE_INDEX,
+)
+from depalma.model.protocols.agents import (
     Answer,
     AskInstalled,
     AskLoadHistory,
@@ -35,14 +43,6 @@ from depalma.model.protocol import (
     LoadHistoryAnswer,
     Output,
     Processes,
-)
-from depalma.model.working_directory import (
-    FILE_UNREADABLE,
-    FILES_REMOVED,
-    LEFT_BYTES,
-    LEFT_INDEX,
-    LIVE_FILE,
-    LIVE_INDEX,
 )
 from depalma.shipping.installed_modules import installed_among
 

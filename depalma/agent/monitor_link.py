@@ -26,7 +26,7 @@ from depalma.upgrades.previous_monitor import upgraded_message
 log = logging.getLogger(__name__)
 
 #: How much later than the monitor the watchdog acts: this share of the remaining lease, but at most so many seconds.
-#: That is far within the margin after which the work runs elsewhere, also if clocks differ (`model/lease.py`).
+#: That is far within the margin after which the work runs elsewhere, also if clocks differ (`model/machines/lease.py`).
 _WATCHDOG_SHARE, _WATCHDOG_S = 0.03, 0.3
 
 OnMessages = Callable[[list[msg.FromMonitor]], None]

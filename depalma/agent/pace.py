@@ -8,7 +8,7 @@ import random
 
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.monitor.clock import boottime
-from depalma.event_loop import until_multiple_s
+from depalma.common.event_loop import until_multiple_s
 
 _TICK_S = 0.1
 _LONGEST_METER_PERIOD_S = 5

@@ -78,12 +78,12 @@ from depalma.agent.shared_directories import SharedDirectories
 from depalma.agent.streams import Streams
 from depalma.agent.task_access import TaskAccessServer
 from depalma.agent.terminals.feature import TerminalFeature
-from depalma.config import ClusterConfig, HostConfig
+from depalma.common.config import ClusterConfig, HostConfig
+from depalma.common.security.trust import Trust
 from depalma.model import HostFacts
-from depalma.model.protocol import (
+from depalma.model.protocols.agents import (
     ToAgent,
 )
-from depalma.security.trust import Trust
 
 
 class Driver(Protocol):

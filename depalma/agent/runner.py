@@ -60,13 +60,14 @@ from depalma.agent.workers.worker_handle import (
     BadWorkerMessage,
     WorkerHandle,
 )
-from depalma.model import AttemptRef, JobSpec, Report, faults
-from depalma.model.faults import Fault
-from depalma.model.in_task import report_file_name
+from depalma.model import AttemptRef, JobSpec, Report
+from depalma.model.attempts import faults
+from depalma.model.attempts.faults import Fault
+from depalma.model.attempts.in_task import report_file_name
 from depalma.model.jobs import JOB_SLOT
-from depalma.model.output_lines import SEARCHED_BYTES, exception_in
-from depalma.model.protocol import UNAWAITED, EndPrivateWorkers, PrivateWorkersEnded
-from depalma.model.typed_commands import needs_slot
+from depalma.model.output.lines import SEARCHED_BYTES, exception_in
+from depalma.model.protocols.agents import UNAWAITED, EndPrivateWorkers, PrivateWorkersEnded
+from depalma.model.submission.typed_commands import needs_slot
 from depalma.upgrades.previous_monitor import for_previous_monitor
 
 log = logging.getLogger(__name__)

@@ -27,8 +27,9 @@ from depalma.agent.leader_finder import ELECTION_S, LeaderFinder, Socket
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.slow_links import LinkProgress
 from depalma.model import HostFacts, Load, Report
-from depalma.model.hosts import HealthReport
-from depalma.model.protocol import (
+from depalma.model.machines.hosts import HealthReport
+from depalma.model.output.reported_values import size_of
+from depalma.model.protocols.agents import (
     NOT_RECORDED_YET,
     FromAgent,
     Heartbeat,
@@ -41,7 +42,6 @@ from depalma.model.protocol import (
     decode_to_agent,
     encode,
 )
-from depalma.model.reported_values import size_of
 
 log = logging.getLogger(__name__)
 

@@ -11,8 +11,8 @@ from pathlib import Path
 from depalma.agent.code.host_commands import HostCommands, Interrupted
 from depalma.agent.monitor import same_directory
 from depalma.agent.sandboxes.task_directories import TaskDirectories
-from depalma.model.protocol import Answer, AskDirectory, DirectoryAnswer
-from depalma.model.submit_directory import ANSWER_S
+from depalma.model.data.submit_directory import ANSWER_S
+from depalma.model.protocols.agents import Answer, AskDirectory, DirectoryAnswer
 
 #: A program may make one executor after the other, and each asks all hosts.
 _REMEMBERED_S = 10.0

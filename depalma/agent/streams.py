@@ -14,12 +14,12 @@ from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.exec_sessions import ExecSessions
 from depalma.agent.ports import channels as port_channels
+from depalma.common.security.trust import Trust, verifying
+from depalma.common.streams.channels import Channel, Channels
+from depalma.common.streams.stream import Stream, dial
 from depalma.model import AttemptRef
-from depalma.model.protocol import ConnectStream, OpenExec, OpenTunnel, StreamClosed
-from depalma.model.stream_protocol import STREAMS_ASSURED_PER_USER, STREAMS_PER_HOST
-from depalma.security.trust import Trust, verifying
-from depalma.streams.channels import Channel, Channels
-from depalma.streams.stream import Stream, dial
+from depalma.model.protocols.agents import ConnectStream, OpenExec, OpenTunnel, StreamClosed
+from depalma.model.protocols.streams import STREAMS_ASSURED_PER_USER, STREAMS_PER_HOST
 
 log = logging.getLogger(__name__)
 

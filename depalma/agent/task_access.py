@@ -18,10 +18,10 @@ import msgspec
 
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.sampler import Sampler
+from depalma.common.security.trust import Trust
 from depalma.model import AttemptRef
-from depalma.model.in_task import CLUSTER_VARIABLES
-from depalma.model.task_access import TaskAccess
-from depalma.security.trust import Trust
+from depalma.model.attempts.in_task import CLUSTER_VARIABLES
+from depalma.model.attempts.task_access import TaskAccess
 
 log = logging.getLogger(__name__)
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import depalma
 from depalma.agent.monitor import watchdog
 from depalma.agent.monitor.fork_exec import memory_file
-from depalma.model.lease import CONFIRM_WITHIN_S
+from depalma.model.machines.lease import CONFIRM_WITHIN_S
 
 log = logging.getLogger(__name__)
 

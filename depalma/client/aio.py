@@ -16,30 +16,19 @@ from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 import aiohttp
 from yarl import URL
 
-from depalma.client import (
-    api_call,
-    calls,
-    exec,
-    functions,
-    job_changes,
-    lifetime,
-    option_checks,
-    result_download,
-    sources,
-    specs,
-    submitting,
-)
+from depalma.client import api_call, functions
 from depalma.client.api_call import ApiCall, AsyncCaller
-from depalma.client.async_futures import AsyncTaskFuture
 from depalma.client.client import Client
 from depalma.client.core import DEADLINE_S, PATIENCE_S, core_of
-from depalma.client.exec import ExecResult
-from depalma.client.executor import Executor
+from depalma.client.executors.async_futures import AsyncTaskFuture
+from depalma.client.executors.executor import Executor
+from depalma.client.executors.futures import LoneFuture, PendingFutures
 from depalma.client.functions import Function
-from depalma.client.futures import LoneFuture, PendingFutures
-from depalma.client.graphs import JobGraph, expect_notices, resolved, with_projects
 from depalma.client.http.transport import Exchange, Request, Response, SendTo, Wait
-from depalma.client.job import TaskOutcome
+from depalma.client.jobs import calls
+from depalma.client.jobs import changes as job_changes
+from depalma.client.jobs.handles import TaskOutcome
+from depalma.client.jobs.named_jobs import find_job
 from depalma.client.methods.cluster import ClusterMethods, CodeVersion, add_code, packed_code
 from depalma.client.methods.data_sets import DataSetMethods, ValueMethods
 from depalma.client.methods.hosts import HostMethods
@@ -47,17 +36,22 @@ from depalma.client.methods.jobs import HasId, JobHandleMethods, JobMethods, add
 from depalma.client.methods.scheduling_policy import SchedulingPolicyMethods
 from depalma.client.methods.users import UsersMethods
 from depalma.client.methods.webhooks import WebhookMethods
-from depalma.client.named_jobs import find_job
-from depalma.client.specs import JobOptions
-from depalma.client.task_outcome import Downloaded, error_of, value_of
+from depalma.client.process import lifetime
+from depalma.client.results import download as result_download
+from depalma.client.results.task_outcome import Downloaded, error_of, value_of
+from depalma.client.sessions import exec
+from depalma.client.sessions.exec import ExecResult
+from depalma.client.submission import option_checks, sources, specs, submitting
+from depalma.client.submission.graphs import JobGraph, expect_notices, resolved, with_projects
+from depalma.client.submission.specs import JobOptions
+from depalma.common.request_trace import RequestTrace, noting
+from depalma.common.security.trust import verifying
 from depalma.errors import DepalmaError
 from depalma.model import EventView, JobView, ScheduleView
-from depalma.model.accounting import JobUse
-from depalma.model.reuse import ReuseForecast
-from depalma.model.views import ExecGranted
-from depalma.model.wire import TaskResult
-from depalma.request_trace import RequestTrace, noting
-from depalma.security.trust import verifying
+from depalma.model.api.accounting import JobUse
+from depalma.model.api.views import ExecGranted
+from depalma.model.protocols.results import TaskResult
+from depalma.model.submission.reuse import ReuseForecast
 
 if TYPE_CHECKING:
     from depalma.client.forwarding.port_forward import PortForward
@@ -298,7 +292,7 @@ class AsyncClient(
         self, job: int | str | HasId, *, task: int | None = None
     ) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
         """Attaches to the terminal of a running task as `Client.attach` does, with a reader and a writer."""
-        from depalma.client.attaching import ask, attached_async
+        from depalma.client.sessions.attaching import ask, attached_async
 
         async with attached_async(self._core.connections, await self._run(ask(job, task))) as ends:
             yield ends
@@ -313,7 +307,7 @@ class AsyncClient(
         timeout_s: float | None = None,
     ) -> ExecResult:
         """Runs a command inside a running task; see `Client.run_in`."""
-        from depalma.client import exec_session
+        from depalma.client.sessions import exec_session
 
         (job_id,) = await self._run(find_ids([job]))
 
@@ -521,7 +515,7 @@ class AsyncTaskHandle(TaskOutcome):
 
     async def outputs(self, folder: str | os.PathLike[str] | None = None, *, force: bool = False) -> Path:
         """Returns the directory with the files that the task was asked to keep. See `TaskHandle.outputs`."""
-        from depalma.client.task_archives import fetch_outputs  # loads tarfile
+        from depalma.client.transfers.task_archives import fetch_outputs  # loads tarfile
 
         return await self._client._run_in_thread(fetch_outputs(self.id, folder, force=force))
 

@@ -8,29 +8,18 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 
-from depalma.client import (
-    api_call,
-    calls,
-    contexts,
-    display,
-    exec,
-    functions,
-    job_changes,
-    lifetime,
-    option_checks,
-    specs,
-    submitting,
-)
+from depalma.client import api_call, functions
 from depalma.client.api_call import ApiCall, Caller
+from depalma.client.connecting import contexts
 from depalma.client.core import DEADLINE_S, PATIENCE_S, ClientCore, CoreOwner, core_of
-from depalma.client.exec import ExecResult
-from depalma.client.executor import Executor, ExecutorOptions
+from depalma.client.executors.executor import Executor, ExecutorOptions
+from depalma.client.executors.futures import LoneFuture, TaskFuture
 from depalma.client.functions import Function
-from depalma.client.futures import LoneFuture, TaskFuture
-from depalma.client.graphs import Graph
 from depalma.client.http.transport import Request, Response
-from depalma.client.job import JobHandle
-from depalma.client.job_results import JobResults
+from depalma.client.jobs import calls
+from depalma.client.jobs import changes as job_changes
+from depalma.client.jobs.handles import JobHandle
+from depalma.client.jobs.named_jobs import find_job
 from depalma.client.methods.cluster import ClusterMethods, CodeVersion, add_code, packed_code
 from depalma.client.methods.data_sets import DataSetMethods, ValueMethods
 from depalma.client.methods.hosts import HostMethods
@@ -38,12 +27,18 @@ from depalma.client.methods.jobs import HasId, JobMethods, add_schedule, find_id
 from depalma.client.methods.scheduling_policy import SchedulingPolicyMethods
 from depalma.client.methods.users import UsersMethods
 from depalma.client.methods.webhooks import WebhookMethods
-from depalma.client.named_jobs import find_job
-from depalma.client.specs import JobOptions
-from depalma.client.weak_list import WeakList
+from depalma.client.output import notebook_display as display
+from depalma.client.process import lifetime
+from depalma.client.process.weak_list import WeakList
+from depalma.client.results.job_results import JobResults
+from depalma.client.sessions import exec
+from depalma.client.sessions.exec import ExecResult
+from depalma.client.submission import option_checks, specs, submitting
+from depalma.client.submission.graphs import Graph
+from depalma.client.submission.specs import JobOptions
 from depalma.model import EventView, JobView, ScheduleView
-from depalma.model.accounting import JobUse
-from depalma.model.views import ExecGranted
+from depalma.model.api.accounting import JobUse
+from depalma.model.api.views import ExecGranted
 
 if TYPE_CHECKING:
     from depalma.client.forwarding.port_forward import PortForward
@@ -297,7 +292,7 @@ class Client(
         sent to it is typed. Leaving the block detaches. Errors: Rejected (no_terminal, and those of `run_in`);
         DepalmaError at the end of the block, if the task was killed or lost, or somebody else has attached.
         """
-        from depalma.client.attaching import ask, attached
+        from depalma.client.sessions.attaching import ask, attached
 
         return attached(self._core.connections, self._run(ask(job, task)))
 
@@ -317,7 +312,7 @@ class Client(
         ends, and is never run again. Errors: Rejected (not_running, which_task, unknown_task, host_away, too_many);
         DepalmaError if the task ended, or its host was lost or out of reach for a minute, before the command was done.
         """
-        from depalma.client import exec_session
+        from depalma.client.sessions import exec_session
 
         (job_id,) = self._run(find_ids([job]))
 

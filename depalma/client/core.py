@@ -12,26 +12,30 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from msgspec.structs import replace
 
-from depalma.client import api_call, calls, result_download, setup_method, sources, submitting, worker_exits
+from depalma.client import api_call, setup_method
 from depalma.client.api_call import ApiCall
-from depalma.client.background import ThreadPool, in_background, start_thread
-from depalma.client.cancellations import Cancellations
-from depalma.client.console import say
-from depalma.client.contexts import ConnectionSettings
-from depalma.client.ctrl_c import is_ctrl_c
-from depalma.client.futures import PendingFutures
+from depalma.client.connecting.contexts import ConnectionSettings
+from depalma.client.executors import worker_exits
+from depalma.client.executors.cancellations import Cancellations
+from depalma.client.executors.futures import PendingFutures
 from depalma.client.http.connections import ConnectionPool
 from depalma.client.http.transport import Endpoints, Request, Response
+from depalma.client.jobs import calls
+from depalma.client.output.console import say
+from depalma.client.process.background import ThreadPool, in_background, start_thread
+from depalma.client.process.ctrl_c import is_ctrl_c
+from depalma.client.process.weak_list import WeakList
 from depalma.client.project.client_projects import ClientProjects
-from depalma.client.single_calls import SingleCalls
-from depalma.client.specs import PreparedJob
-from depalma.client.stream import ResultStream
-from depalma.client.task_outcome import Downloaded
-from depalma.client.weak_list import WeakList
+from depalma.client.results import download as result_download
+from depalma.client.results.stream import ResultStream
+from depalma.client.results.task_outcome import Downloaded
+from depalma.client.submission import sources, submitting
+from depalma.client.submission.single_calls import SingleCalls
+from depalma.client.submission.specs import PreparedJob
 from depalma.errors import DepalmaError
 from depalma.model import Payload
-from depalma.model.id_lists import ids_text
-from depalma.model.wire import TaskResult
+from depalma.model.protocols.results import TaskResult
+from depalma.model.text.id_lists import ids_text
 from depalma.shipping import large_data
 from depalma.shipping.results import Data
 

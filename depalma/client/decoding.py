@@ -7,7 +7,7 @@ from typing import TypeVar
 
 import msgspec
 
-from depalma.client.display import Rows
+from depalma.client.output.notebook_display import Rows
 
 T = TypeVar("T")
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from depalma.model.function_names import find, name_of
+from depalma.model.software.function_names import find, name_of
 from depalma.shipping import initializer, loaded_functions, pickling, repeatable, results
 from depalma.shipping.large_data import REPEATED_BYTES
 from depalma.shipping.pickling import PROTOCOL, Nested, Packed

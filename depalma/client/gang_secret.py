@@ -8,7 +8,7 @@ import os
 import socket
 
 from depalma.errors import ConfigError
-from depalma.model.in_task import AGENT_SOCKET
+from depalma.model.attempts.in_task import AGENT_SOCKET
 
 
 def gang_secret() -> str:

@@ -1,6 +1,7 @@
 """What a running task asks of its agent: `depalma.checkpoint()` and `depalma.should_stop()`.
 
-Standard library only, so that it works in any project. The requests and the answer are those of model/checkpoints.py.
+Standard library only, so that it works in any project. The requests and the answer are those of
+model/data/checkpoints.py.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from functools import lru_cache
 from typing import Any
 
 from depalma.errors import CheckpointFailed
-from depalma.model.in_task import AGENT_SOCKET, CHECKPOINT_VARIABLE, SOCKET_SUFFIX, own_attempt
+from depalma.model.attempts.in_task import AGENT_SOCKET, CHECKPOINT_VARIABLE, SOCKET_SUFFIX, own_attempt
 
 #: `should_stop` asks at most this often, so that a loop may call it at every step.
 _ASK_EVERY_S = 0.2

@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import SupportsFloat
 
-from depalma.model.in_task import MAX_NAME_BYTES, REPORT_DIRECTORY, own_attempt, report_file_name
+from depalma.model.attempts.in_task import MAX_NAME_BYTES, REPORT_DIRECTORY, own_attempt, report_file_name
 
 _NAME = re.compile(r"[^=\r\n]+")
 #: The open file of this task. Threads that report for the first time together may each add one.

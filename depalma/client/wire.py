@@ -1,5 +1,5 @@
-"""The frames of a result stream, for programs that read `POST /v1/results` themselves (see `model/wire.py`)."""
+"""The frames of a result stream, for programs that read `POST /v1/results` themselves."""
 
-from depalma.model.wire import FrameReader, ResultBatch, TaskResult
+from depalma.model.protocols.results import FrameReader, ResultBatch, TaskResult
 
 __all__ = ["FrameReader", "ResultBatch", "TaskResult"]

@@ -7,12 +7,12 @@ import logging
 import time
 from pathlib import Path
 
+from depalma.common.event_loop import sleep_aligned
+from depalma.common.security.certificates import CertificateFiles
+from depalma.common.security.secret_files import keep_renewed
 from depalma.consensus import tls
 from depalma.consensus.tls import Credentials
 from depalma.errors import ConfigError
-from depalma.event_loop import sleep_aligned
-from depalma.security.certificates import CertificateFiles
-from depalma.security.secret_files import keep_renewed
 
 logger = logging.getLogger(__name__)
 

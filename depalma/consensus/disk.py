@@ -14,8 +14,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Protocol
 
+from depalma.common.files.durable import sync_to_disk
 from depalma.consensus.errors import DirectoryInUse, DiskFailed
-from depalma.files.durable import sync_to_disk
 
 _LOCK_FILE = "lock"
 #: A child forked to write a snapshot also holds the lock until it has closed the inherited files. It dies with its

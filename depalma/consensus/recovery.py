@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from depalma import __version__
+from depalma.common.files.durable import sync_to_disk
 from depalma.consensus import envelope
 from depalma.consensus.disk import FileDisk, disk_errors
 from depalma.consensus.errors import ApplyFailed, SnapshotDamaged
@@ -27,7 +28,6 @@ from depalma.consensus.settings import MIB, StateMachine
 from depalma.consensus.snapshot import SnapshotStore, follows, open_log
 from depalma.consensus.snapshot_format import Header, SnapshotReader, write
 from depalma.consensus.snapshotter import uncollected
-from depalma.files.durable import sync_to_disk
 
 #: added to term and index for a new cluster; more than any cluster reaches in its life
 TERM_JUMP = 1 << 20

@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from random import Random
 
+from depalma.common.security.certificates import CertificateFiles
 from depalma.consensus.clock import SystemClock
 from depalma.consensus.core import Core
 from depalma.consensus.credentials import CredentialStore
@@ -30,7 +31,6 @@ from depalma.consensus.settings import Callback, ReplicaSettings, StateMachine
 from depalma.consensus.snapshot import Snapshot
 from depalma.consensus.snapshotter import ForkedSnapshots
 from depalma.consensus.transport import PeerConnections
-from depalma.security.certificates import CertificateFiles
 
 logger = logging.getLogger(__name__)
 

@@ -9,9 +9,9 @@ import ssl
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
+from depalma.common.security.certificates import CertificateFiles, member_of
 from depalma.errors import ConfigError
-from depalma.model.releases import RELEASE, release_name
-from depalma.security.certificates import CertificateFiles, member_of
+from depalma.model.machines.releases import RELEASE, release_name
 
 #: Masters of two releases must never share a log, so the handshake between them fails.
 ALPN: Final = f"depalma-raft/{release_name(RELEASE)}"

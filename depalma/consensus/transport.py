@@ -13,13 +13,13 @@ from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from typing import cast
 
-from depalma.back_off import pauses
+from depalma.common.back_off import pauses
+from depalma.common.event_loop import sleep_aligned
 from depalma.consensus.addresses import address_to_dial, own_addresses
 from depalma.consensus.credentials import CredentialStore
 from depalma.consensus.messages import MAX_FRAME_BYTES
 from depalma.consensus.settings import Member, ReplicaSettings
 from depalma.consensus.tls import Reason, Refusal, TlsChannel
-from depalma.event_loop import sleep_aligned
 
 logger = logging.getLogger(__name__)
 

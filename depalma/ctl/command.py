@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import click
 
-from depalma.client.ctrl_c import plain_ctrl_c
+from depalma.client.process.ctrl_c import plain_ctrl_c
 from depalma.ctl import failures, habits, standard_streams
 from depalma.ctl.global_options import GlobalOption, inherited_options
 from depalma.ctl.render.help_screens import (

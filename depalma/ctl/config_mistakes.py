@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TypedDict
 
-from depalma.config import ClusterConfig, HostConfig, MasterConfig, load, text_of
+from depalma.common.config import ClusterConfig, HostConfig, MasterConfig, load, text_of
+from depalma.common.files import yaml_files
 from depalma.errors import ConfigError
-from depalma.files import yaml_files
 
 _VARIABLE = re.compile(r"\$(?:[A-Za-z_]\w*|\{\w+\})")
 

@@ -22,12 +22,12 @@ from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.standard_streams import unbuffered
-from depalma.model.terminals import DETACH
+from depalma.model.protocols.terminals import DETACH
 
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
-    from depalma.model.exec_protocol import Exited, FromUser
-    from depalma.model.views import ExecGranted
+    from depalma.model.api.views import ExecGranted
+    from depalma.model.protocols.exec_sessions import Exited, FromUser
 
 _STDIN, _STDOUT = 0, 1
 #: Blocks of input that may wait to be sent; reading pauses then.
@@ -66,7 +66,7 @@ class ExecTerminal:
     def __init__(
         self, session: CliSession, *, on_tty: bool, patience_s: int = 0, attaches: bool = False, stays: bool = False
     ) -> None:
-        from depalma.model.stream_protocol import COMMAND_PATIENCE_S, INTERACTIVE_PATIENCE_S
+        from depalma.model.protocols.streams import COMMAND_PATIENCE_S, INTERACTIVE_PATIENCE_S
 
         self._patience_s = patience_s or (INTERACTIVE_PATIENCE_S if on_tty else COMMAND_PATIENCE_S)
         #: Whether a person works in this session, as in a shell or through ssh. Such a session waits longer for a lost
@@ -99,7 +99,7 @@ class ExecTerminal:
 
     def _run(self, ask: Callable[..., ApiCall[ExecGranted]]) -> int:
         """Runs the session to its end, and asks for a new one, up to `TRIES` times, if its command has not started."""
-        from depalma.client.resuming import TRIES, ExecNotStarted
+        from depalma.client.sessions.resuming import TRIES, ExecNotStarted
         from depalma.ctl.hang_up import watchdog
 
         for left in reversed(range(TRIES)):
@@ -177,7 +177,7 @@ class ExecTerminal:
 
     async def _attend(self, granted: ExecGranted, has_watchdog: bool) -> Exited:
         """Passes input, signals and output between this process and the session until the command has exited."""
-        from depalma.client.exec_session import converse
+        from depalma.client.sessions.exec_session import converse
 
         session, loop = self._session, asyncio.get_running_loop()
         messages: asyncio.Queue[FromUser | UserLeft] = asyncio.Queue()
@@ -206,7 +206,7 @@ class ExecTerminal:
 
     def _catch_signals(self, loop: asyncio.AbstractEventLoop, messages: asyncio.Queue[FromUser | UserLeft]) -> None:
         """Turns signals into messages: the first Ctrl-C goes to the command, and a second one, TERM or HUP leaves."""
-        from depalma.model.exec_protocol import Data, Signal, Size
+        from depalma.model.protocols.exec_sessions import Data, Signal, Size
 
         def interrupt() -> None:
             """Passes the first Ctrl-C to the command.
@@ -234,7 +234,7 @@ class ExecTerminal:
         self, loop: asyncio.AbstractEventLoop, messages: asyncio.Queue[FromUser | UserLeft]
     ) -> AsyncIterator[FromUser]:
         """Yields the user's input and signals. Errors: UserLeft."""
-        from depalma.model.exec_protocol import Data
+        from depalma.model.protocols.exec_sessions import Data
 
         free_blocks = threading.Semaphore(_AHEAD)
         threading.Thread(target=self._read, args=(loop, messages, free_blocks), name="stdin", daemon=True).start()
@@ -248,7 +248,7 @@ class ExecTerminal:
 
     def _end_of_input(self) -> FromUser | UserLeft:
         """Returns what the end of stdin means: leaving, detaching, or the end of the command's input."""
-        from depalma.model.exec_protocol import Data, End
+        from depalma.model.protocols.exec_sessions import Data, End
 
         if self._raw:  # no key ends the input, so the terminal was closed
             return UserLeft(128 + signal.SIGHUP)
@@ -264,7 +264,7 @@ class ExecTerminal:
 
         `free_blocks` gives backpressure: reading pauses while too many blocks wait to be sent.
         """
-        from depalma.model.exec_protocol import CHUNK_BYTES, Data
+        from depalma.model.protocols.exec_sessions import CHUNK_BYTES, Data
 
         stdin = unbuffered(sys.stdin)
         escape = Escape(detaches=self._attaches) if self._raw else None

@@ -1,11 +1,11 @@
-"""The output of a task as it is written, as iterators over what `client/task_output.py` reads."""
+"""The output of a task as it is written, as iterators over what `client/output/task_output.py` reads."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from depalma.client.task_output import AttemptOutput, OutputFollower, Say
+from depalma.client.output.task_output import AttemptOutput, OutputFollower, Say
 from depalma.ctl.failures import Failure
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession

@@ -13,7 +13,7 @@ from depalma.client.forwarding.target import ENDED, Target
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.errors import DepalmaError, Rejected
-from depalma.model.views import ExecGranted
+from depalma.model.api.views import ExecGranted
 
 #: The server of a task may take this long to start before the user is told that it does not answer.
 _START_S = 15.0

@@ -15,7 +15,7 @@ import msgspec
 
 from depalma.ctl.global_options import own_command
 from depalma.ctl.session import CliSession
-from depalma.model.views import ExecGranted
+from depalma.model.api.views import ExecGranted
 
 #: A shell that blocks on a pipe from this process, and runs its arguments when our death closes that pipe.
 _WATCHDOG = ("/bin/sh", "-c", 'read nothing; exec "$@"', "depalma-watchdog")
@@ -45,8 +45,8 @@ def watchdog(session: CliSession, granted: ExecGranted) -> Iterator[bool]:
 
 def hang_up(session: CliSession, granted_json: str) -> None:
     """Connects to a stream in place of its dead client, only to tell the host that it need not wait for that client."""
-    from depalma.client.resuming import ExecNotStarted, connected
-    from depalma.streams.stream import Stream
+    from depalma.client.sessions.resuming import ExecNotStarted, connected
+    from depalma.common.streams.stream import Stream
 
     async def connect_once() -> None:
         granted = msgspec.json.decode(granted_json, type=ExecGranted)

@@ -13,8 +13,8 @@ import click
 
 from depalma.client.routes import jobs as job_routes
 from depalma.ctl.option_values import AnyType
-from depalma.model.id_lists import parse_ids
-from depalma.model.job_names import is_job_name
+from depalma.model.submission.job_names import is_job_name
+from depalma.model.text.id_lists import parse_ids
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -110,14 +110,14 @@ def _without_last(session: CliSession, parsed: Any) -> Any:
         return type(parsed)(_without_last(session, part) for part in parsed)
     if parsed != "last":
         return parsed
-    from depalma.client.named_jobs import find_job
+    from depalma.client.jobs.named_jobs import find_job
 
     return str(session.run(find_job(parsed)))
 
 
 def _as_number(session: CliSession, text: str) -> str:
     """Returns `42` or `42.7` for the name of a job or task, and any other text unchanged."""
-    from depalma.client.named_jobs import find_task
+    from depalma.client.jobs.named_jobs import find_task
 
     if not is_job_name(text):
         return text

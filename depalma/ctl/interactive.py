@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any
 
 from depalma.client.routes import jobs
-from depalma.ctl.commands.forward import forwarded_ports
+from depalma.ctl.commands.sessions.forward import forwarded_ports
 from depalma.ctl.failures import Failure
 from depalma.ctl.interruptions import attending
 from depalma.ctl.render.job_ending import ending, exit_code
@@ -66,9 +66,9 @@ def attach_when_running(session: CliSession, job: int, task: int | None, *, stay
 
     With `stays`, the job outlives this process: the end of the input detaches, and a SIGINT only leaves.
     """
-    from depalma.client.exec import ask_attach
+    from depalma.client.sessions.exec import ask_attach
     from depalma.ctl.exec_terminal import ExecTerminal
-    from depalma.model.terminals import DETACHED, DISPLACED, ENDED
+    from depalma.model.protocols.terminals import DETACHED, DISPLACED, ENDED
 
     if task is None and not _await_start(session, job) and not stays:
         return _tell_end(session, job)

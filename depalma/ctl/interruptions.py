@@ -12,7 +12,7 @@ from types import FrameType
 
 import click
 
-from depalma.client.ctrl_c import plain_ctrl_c
+from depalma.client.process.ctrl_c import plain_ctrl_c
 from depalma.client.routes import job_control
 from depalma.ctl.session import CliSession
 from depalma.ctl.waiting import wait_for

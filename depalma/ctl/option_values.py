@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from depalma.model import gpu_fractions
-from depalma.model.quantities import parse_duration, parse_memory, parse_size
+from depalma.model.machines import gpu_fractions
+from depalma.model.text.quantities import parse_duration, parse_memory, parse_size
 
 _ENV_NAME = r"^[A-Za-z_][A-Za-z0-9_]*$"
 MAX_TASKS = 10_000_000
@@ -137,14 +137,14 @@ GPUS = Parsed("gpus", parse_gpus)
 
 def _moment(text: str) -> float:
     """Parses a time such as `03:00` or `+2h`, which is taken to lie ahead, into seconds since the epoch."""
-    from depalma.model.times import parse_moment  # it imports datetime, and few calls name a time
+    from depalma.model.text.times import parse_moment  # it imports datetime, and few calls name a time
 
     return parse_moment(text, time.time())
 
 
 def _past(text: str) -> float:
     """Parses a time such as `03:00` or `2d` (ago), which is taken to lie in the past, into seconds since the epoch."""
-    from depalma.model.times import parse_past
+    from depalma.model.text.times import parse_past
 
     return parse_past(text, time.time())
 

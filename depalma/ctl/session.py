@@ -16,7 +16,7 @@ from depalma.errors import ConfigError, HoldersSilent, NoLeader
 
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
-    from depalma.client.contexts import ConnectionSettings
+    from depalma.client.connecting.contexts import ConnectionSettings
     from depalma.client.http.connections import ConnectionPool
     from depalma.client.http.transport import Request, Response
     from depalma.client.routes.blobs import MakeBody
@@ -90,7 +90,7 @@ class CliSession:
     def connection(self) -> ConnectionSettings:
         """Which cluster to talk to, and where that was set. Errors: Failure for an unusable option or variable."""
         if self._connection is None:
-            from depalma.client.contexts import resolve
+            from depalma.client.connecting.contexts import resolve
 
             masters = self.masters or None
             try:

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Iterator
 from itertools import batched
 from typing import TYPE_CHECKING, Literal
 
+from depalma.client.output.task_output import BOTH
 from depalma.client.routes import job_output
-from depalma.client.task_output import BOTH
 from depalma.ctl.session import CliSession
 from depalma.model.task_states import FINAL_STATES
 

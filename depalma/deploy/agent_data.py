@@ -12,7 +12,7 @@ import os
 from collections.abc import Iterable
 from pathlib import Path
 
-from depalma.files.durable import sync_to_disk
+from depalma.common.files.durable import sync_to_disk
 
 # The names below are a stored format, and repeat those in the agent's code, which `deploy/` may not import. The files
 # may have been written by an agent of another release than this one.

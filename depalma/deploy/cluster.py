@@ -13,9 +13,11 @@ from typing import IO
 
 from msgspec.structs import replace
 
-from depalma import config as cluster_file
 from depalma.client.client import Client
-from depalma.config import ClusterConfig, HostConfig
+from depalma.common import config as cluster_file
+from depalma.common.config import ClusterConfig, HostConfig
+from depalma.common.files import whole_files
+from depalma.common.security.certificates import CA_FILE
 from depalma.deploy import draining, plan, release_upload, secret_upkeep
 from depalma.deploy.fleet import Fleet, MachineOutcome, Options, Placed
 from depalma.deploy.messages import Action
@@ -25,12 +27,10 @@ from depalma.deploy.ssh import HostFailed, SshResult
 from depalma.deploy.unlisted import Unlisted
 from depalma.deploy.upgrade import ReleaseFailed, Upgrade, await_agents, handing_over, in_upgrade_order
 from depalma.errors import DepalmaError, Rejected
-from depalma.files import whole_files
-from depalma.model import saved_text
-from depalma.model.hosts import AGENT_WAITS
-from depalma.model.http_headers import UPGRADER
-from depalma.model.releases import RELEASE, is_served, release_of
-from depalma.security.certificates import CA_FILE
+from depalma.model.machines.hosts import AGENT_WAITS
+from depalma.model.machines.releases import RELEASE, is_served, release_of
+from depalma.model.protocols.http_headers import UPGRADER
+from depalma.model.text import saved_text
 
 __all__ = ["Deployment", "MachineOutcome", "Options"]
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from depalma.client.client import Client
 from depalma.errors import DepalmaError
 from depalma.model import HostView
-from depalma.model.releases import RELEASE, release_of
+from depalma.model.machines.releases import RELEASE, release_of
 
 #: The reason of our own drains. It tells them from those of administrators, which must not be undone.
 REASON = "cluster up replaces its agent"

@@ -13,7 +13,7 @@ from typing import IO, Any, NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from depalma.config import ClusterConfig
+from depalma.common.config import ClusterConfig
 from depalma.deploy import joined_agents, release_upload
 from depalma.deploy.messages import (
     Action,

@@ -81,7 +81,7 @@ def install(target: Path, wheels: Path, origin: str) -> int:
     else:
         words += ["--retries", "0", "--timeout", "5"]
     code = subprocess.call([*words, str(own)], stdout=sys.stderr, env=environment)
-    return code or subprocess.call([*python, "-c", "import depalma.master, depalma.remote"], stdout=sys.stderr)
+    return code or subprocess.call([*python, "-c", "import depalma.master.daemon, depalma.remote"], stdout=sys.stderr)
 
 
 if __name__ == "__main__":

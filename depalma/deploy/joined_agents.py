@@ -52,7 +52,7 @@ def running(cluster: str) -> Iterator[JoinedAgent]:
         # Most machines have no joined agent, and these imports would take a quarter of the time of each request.
         import psutil
 
-        from depalma import config as cluster_file
+        from depalma.common import config as cluster_file
 
         host = file.parent.name
         try:

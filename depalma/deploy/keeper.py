@@ -6,7 +6,7 @@ The helper lives for one ssh call, so it has to find daemons that an earlier cal
 stranger's process. Pids are reused, machines may share a home directory, and a task may outlive its daemon.
 
 Each daemon therefore has its own directory, `~/.local/state/depalma/clusters/CLUSTER/ROLE-ID/`, with its cluster file,
-only the secrets that it needs, its log, its service (depalma/service/), and the record of its process. The process
+only the secrets that it needs, its log, its service (service/), and the record of its process. The process
 writes that record itself before it becomes the daemon, so no daemon runs without one. A daemon is signalled only if
 pid, start time and boot id match the record. The processes that it leaves behind are found by a mark that they inherit.
 
@@ -31,7 +31,10 @@ from msgspec import Struct
 
 from depalma import __version__
 from depalma.client.http.connections import FAILURES, HttpConnection
+from depalma.common.security.certificates import CA_FILE
+from depalma.common.security.trust import Trust
 from depalma.deploy import agent_data, used_directories
+from depalma.deploy.local.processes import ProcessIdentity, alive, descendants, dismiss_monitors, identify, send
 from depalma.deploy.messages import (
     REPLY_MARK,
     DaemonReport,
@@ -42,14 +45,11 @@ from depalma.deploy.messages import (
     digest,
     encode,
 )
+from depalma.deploy.service import autostart, control, installation, launch, status
+from depalma.deploy.service.directory import MARK, Definition, Ending, ServiceDirectory, write
+from depalma.deploy.service.directory import clusters_directory as clusters_directory
+from depalma.deploy.service.supervisor import LONGEST_PAUSE_S, describe
 from depalma.errors import ConfigError
-from depalma.local.processes import ProcessIdentity, alive, descendants, dismiss_monitors, identify, send
-from depalma.security.certificates import CA_FILE
-from depalma.security.trust import Trust
-from depalma.service import autostart, control, installation, launch, status
-from depalma.service.directory import MARK, Definition, Ending, ServiceDirectory, write
-from depalma.service.directory import clusters_directory as clusters_directory
-from depalma.service.supervisor import LONGEST_PAUSE_S, describe
 
 MASTER_START_S, AGENT_START_S = 30.0, 1.0
 FORCED_S = 5.0
@@ -253,7 +253,7 @@ class RecordedDaemon:
 
     def _data_directory(self, spec: DaemonSpec) -> str:
         """Returns the daemon's `dir` as its cluster file states it, or "" if that file is unusable."""
-        from depalma import config as cluster_file  # slow to import, and needed only for a start
+        from depalma.common import config as cluster_file  # slow to import, and needed only for a start
 
         try:
             config = cluster_file.load(self._config(spec))
@@ -266,7 +266,7 @@ class RecordedDaemon:
 
         Returns None for a master, and if the directory is not known.
         """
-        from depalma import config as cluster_file
+        from depalma.common import config as cluster_file
 
         # These errors mean that the agent has not run here, has joined with a file of its own, or has a `dir` such as
         # `~nobody/x`.

@@ -10,12 +10,12 @@ from pathlib import Path
 import msgspec
 from msgspec import Struct
 
-from depalma.config import ClusterConfig, HostConfig, MasterConfig
+from depalma.common.config import ClusterConfig, HostConfig, MasterConfig
+from depalma.common.files import whole_files
+from depalma.common.security.certificates import CA_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file
 from depalma.deploy.messages import DaemonSpec, digest
 from depalma.errors import ConfigError
-from depalma.files import whole_files
-from depalma.model.owner_policy import OwnerPolicy
-from depalma.security.certificates import CA_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file
+from depalma.model.machines.owner_policy import OwnerPolicy
 
 #: In the path of every release that `cluster up` has installed.
 RELEASES = "/.local/state/depalma/env/"

@@ -10,7 +10,7 @@ from depalma.deploy.messages import Rehearsal, decode_reply
 from depalma.deploy.plan import Machine
 from depalma.errors import DepalmaError
 
-_ON_MACHINE = "depalma.backup.before_upgrade"
+_ON_MACHINE = "depalma.master.backup.before_upgrade"
 #: A state may be of any size, and ssh notices a dead machine by itself.
 _TIMEOUT_S = 86_400.0
 #: What the pause of an upgrade takes beside the opening of the state: a stop, a start, an election and a heartbeat.

@@ -23,16 +23,16 @@ from msgspec import Struct
 
 from depalma.client.http.connections import FAILURES
 from depalma.client.http.transport import Response
-from depalma.config import ClusterConfig
+from depalma.common.config import ClusterConfig
+from depalma.common.security import cross_signing, preissued_certificates, secret_files
+from depalma.common.security.certificate_names import names_in
+from depalma.common.security.certificates import CA_FILE, CA_KEY_FILE, CertificateAuthority, member_file, member_of
+from depalma.common.security.pem_files import read_pem
+from depalma.common.security.secret_files import NewSecrets
+from depalma.common.security.tokens import master_token
+from depalma.common.security.trust import context_from
 from depalma.deploy.secret_upkeep import ROTATION_FILE, read_secret
 from depalma.errors import ConfigError, DepalmaError
-from depalma.security import cross_signing, preissued_certificates, secret_files
-from depalma.security.certificate_names import names_in
-from depalma.security.certificates import CA_FILE, CA_KEY_FILE, CertificateAuthority, member_file, member_of
-from depalma.security.pem_files import read_pem
-from depalma.security.secret_files import NewSecrets
-from depalma.security.tokens import master_token
-from depalma.security.trust import context_from
 
 _ASK_S = 15.0
 

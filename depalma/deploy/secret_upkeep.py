@@ -14,17 +14,17 @@ from depalma.client.decoding import decoded
 from depalma.client.http.connections import ConnectionPool
 from depalma.client.http.transport import Endpoints
 from depalma.client.routes import trust as trust_routes
-from depalma.config import ClusterConfig, MasterConfig
+from depalma.common.config import ClusterConfig, MasterConfig
+from depalma.common.files import whole_files
+from depalma.common.files.durable import replace_file
+from depalma.common.joining import common_tokens
+from depalma.common.security import secret_files
+from depalma.common.security.certificates import CA_FILE, CertificateFiles
+from depalma.common.security.trust import BadCA, Trust
 from depalma.errors import ConfigError, DepalmaError
-from depalma.files import whole_files
-from depalma.files.durable import replace_file
-from depalma.joining import common_tokens
-from depalma.model import saved_text
-from depalma.model.hosts import TrustView
-from depalma.model.http_headers import UPGRADER
-from depalma.security import secret_files
-from depalma.security.certificates import CA_FILE, CertificateFiles
-from depalma.security.trust import BadCA, Trust
+from depalma.model.machines.hosts import TrustView
+from depalma.model.protocols.http_headers import UPGRADER
+from depalma.model.text import saved_text
 
 #: The plan of a replacement of secrets that has not ended.
 ROTATION_FILE = ".rotation"

@@ -16,14 +16,14 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.client.client import Client
-from depalma.config import ClusterConfig
+from depalma.common.config import ClusterConfig
+from depalma.common.files.durable import replace_file
 from depalma.deploy import draining, plan
 from depalma.deploy.fleet import Fleet, MachineOutcome, Placed
 from depalma.deploy.messages import DaemonReport, DaemonSpec, Role
 from depalma.deploy.plan import Machine
 from depalma.deploy.upgrade import may_stop
 from depalma.errors import ConfigError, Rejected
-from depalma.files.durable import replace_file
 from depalma.model import HostView
 
 INVENTORY_FILE = "machines.json"

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import msgspec
 
-from depalma.service import machine_marks
-from depalma.service.directory import write
+from depalma.deploy.service import machine_marks
+from depalma.deploy.service.directory import write
 
 _LAST_USE = "last-use.json"
 

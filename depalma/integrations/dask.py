@@ -16,12 +16,13 @@ from distributed.comm import Comm, connect
 from distributed.core import Server
 from distributed.deploy import ProcessInterface
 
-from depalma.client import lifetime, specs
 from depalma.client.client import Client, newest_open_client
 from depalma.client.core import core_of
 from depalma.client.forwarding.port_forward import PortForward
-from depalma.client.job import JobHandle
+from depalma.client.jobs.handles import JobHandle
 from depalma.client.options import FunctionOptions
+from depalma.client.process import lifetime
+from depalma.client.submission import specs
 from depalma.errors import DepalmaError, Rejected
 from depalma.integrations import dask_caller
 from depalma.integrations.dask_processes import CREDENTIALS, HOLD, SCHEDULER, SETTINGS, WORKER, MutualTls

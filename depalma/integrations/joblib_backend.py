@@ -11,14 +11,16 @@ from weakref import WeakKeyDictionary
 from joblib.parallel import AutoBatchingMixin, ParallelBackendBase
 from msgspec.structs import replace
 
-from depalma import own_variables
-from depalma.client import contexts, lifetime, specs
 from depalma.client.client import Client, newest_open_client
+from depalma.client.connecting import contexts
 from depalma.client.core import ClientCore, CoreOwner, core_of
-from depalma.client.executor import Executor, ExecutorOptions
+from depalma.client.executors.executor import Executor, ExecutorOptions
 from depalma.client.functions import BatchInitializer
 from depalma.client.methods.hosts import HostMethods
-from depalma.client.specs import FunctionOptions, PreparedJob
+from depalma.client.process import lifetime
+from depalma.client.submission import specs
+from depalma.client.submission.specs import FunctionOptions, PreparedJob
+from depalma.common import own_variables
 from depalma.model.jobs import OPTIONS
 from depalma.shipping.large_data import SteadyArrays, steady_arrays
 from depalma.shipping.versions import edition

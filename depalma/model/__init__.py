@@ -10,32 +10,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from depalma.model.hosts import (
-        GpuLoad,
-        HostFacts,
-        HostState,
-        Load,
-        LoadFigures,
-        LoadHistory,
-        LoadPoint,
-        MasterAddress,
-    )
-    from depalma.model.jobs import (
-        INLINE_LIMIT_BYTES,
-        MAX_ALTERNATIVES,
-        MAX_TASKS,
-        Alternative,
-        AttemptRef,
-        Dependency,
-        JobSpec,
-        Payload,
-        slots_of,
-    )
-    from depalma.model.output_tail import OutputTail
-    from depalma.model.owner_policy import OwnerPolicy
-    from depalma.model.reports import ERROR_CODES, Report
-    from depalma.model.task_states import FINAL_STATES, TaskState
-    from depalma.model.views import (
+    from depalma.model.api.views import (
         AttemptView,
         CodeView,
         EventView,
@@ -48,6 +23,31 @@ if TYPE_CHECKING:
         TaskView,
         WebhookView,
     )
+    from depalma.model.attempts.reports import ERROR_CODES, Report
+    from depalma.model.jobs import (
+        INLINE_LIMIT_BYTES,
+        MAX_ALTERNATIVES,
+        MAX_TASKS,
+        Alternative,
+        AttemptRef,
+        Dependency,
+        JobSpec,
+        Payload,
+        slots_of,
+    )
+    from depalma.model.machines.hosts import (
+        GpuLoad,
+        HostFacts,
+        HostState,
+        Load,
+        LoadFigures,
+        LoadHistory,
+        LoadPoint,
+        MasterAddress,
+    )
+    from depalma.model.machines.owner_policy import OwnerPolicy
+    from depalma.model.output.tail import OutputTail
+    from depalma.model.task_states import FINAL_STATES, TaskState
 
 __all__ = (
     "ERROR_CODES", "FINAL_STATES", "INLINE_LIMIT_BYTES", "MAX_ALTERNATIVES", "MAX_TASKS", "Alternative",
@@ -57,7 +57,15 @@ __all__ = (
     "TaskState", "TaskView", "WebhookView", "slots_of",
 )  # fmt: skip
 
-_PARTS = ("task_states", "jobs", "reports", "hosts", "views", "owner_policy", "output_tail")
+_PARTS = (
+    "task_states",
+    "jobs",
+    "attempts.reports",
+    "machines.hosts",
+    "api.views",
+    "machines.owner_policy",
+    "output.tail",
+)
 
 
 def __getattr__(name: str) -> object:

@@ -10,13 +10,13 @@ from typing import Annotated, Literal, get_args
 from msgspec import Struct
 from msgspec.structs import asdict, force_setattr, replace
 
-from depalma.model.attachments import Attached
-from depalma.model.gpu_fractions import normal
-from depalma.model.hub import HubPin, Repository, is_hub_address, repository_of
-from depalma.model.images import Image
-from depalma.model.job_paths import HostCwd, OutsideImage, SlurmScript, SubmitDirectory
+from depalma.model.data.attachments import Attached
+from depalma.model.data.hub import HubPin, Repository, is_hub_address, repository_of
+from depalma.model.data.job_paths import HostCwd, OutsideImage, SlurmScript, SubmitDirectory
+from depalma.model.machines.gpu_fractions import normal
 from depalma.model.options import Option, options_of
-from depalma.model.sources import SourceGroup
+from depalma.model.software.images import Image
+from depalma.model.submission.sources import SourceGroup
 
 #: Payloads and results up to this size are sent in the log; larger ones go beside it, as blobs.
 INLINE_LIMIT_BYTES = 4096
@@ -145,7 +145,7 @@ class Alternative(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields
 
 
 class Project(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
-    """The source and the Python environment that a job brings with it (model/projects.py)."""
+    """The source and the Python environment that a job brings with it (model/software/projects.py)."""
 
     source: Payload | None = None  #: a stored tree, the snapshot of the project's directory; None = no source
     directory: str = ""  #: where in the snapshot the tasks start; empty = at its top

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from depalma.errors import RemoteError
-from depalma.model.in_task import JOB_PROJECT
+from depalma.model.attempts.in_task import JOB_PROJECT
 from depalma.shipping import bundle, loading
 
 Dumps = Callable[[object], bytes]

@@ -23,7 +23,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
-    from depalma.model.manifests import Manifest
+    from depalma.model.data.manifests import Manifest
 
 #: From this size on data is an attachment, …
 LARGE_BYTES = 1 << 20
@@ -51,7 +51,7 @@ class Blob:
         """The list of the blob's chunks; None if it is too small to be chunked."""
         if len(self.data) < LARGE_BYTES:
             return None
-        from depalma.files.chunking import manifest_of  # A worker may lack the libraries, and never gets here.
+        from depalma.common.files.chunking import manifest_of  # A worker may lack the libraries, and never gets here.
 
         return manifest_of(self.data)
 

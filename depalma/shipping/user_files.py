@@ -16,9 +16,9 @@ from importlib.machinery import PathFinder
 from itertools import islice
 from typing import Any, NamedTuple
 
-from depalma.files import whole_files
-from depalma.model import saved_text
-from depalma.model.ignore_rules import IgnoreRules
+from depalma.common.files import whole_files
+from depalma.model.data.ignore_rules import IgnoreRules
+from depalma.model.text import saved_text
 from depalma.shipping import bundle, import_scan, installed
 
 #: Of data files together; the largest are left out.

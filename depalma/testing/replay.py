@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
-from depalma.backup.snapshot_inspection import load
-from depalma.dispatcher import Assignment, HostOffer, plan
-from depalma.state.cluster_state import ClusterState
+from depalma.master.backup.snapshot_inspection import load
+from depalma.master.scheduler.dispatcher import Assignment, HostOffer, plan
+from depalma.master.state.cluster_state import ClusterState
 
 #: Most tasks of a round, as for a leader.
 LIMIT = 2_000

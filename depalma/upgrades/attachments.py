@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from depalma import items
-from depalma.model.attachments import Attached, Digest, Table, table_of
+from depalma.model.data.attachments import Attached, Digest, Table, table_of
 
 _PUSH_BYTES, _MAGIC = b"B", b"DPA1"
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from depalma.master.state.jobs import Attempt, Job
+from depalma.master.state.queue.gangs import committing_members, gang_of
 from depalma.model import Report
-from depalma.state.jobs import Attempt, Job
-from depalma.state.queue.gangs import committing_members, gang_of
 
 _FAILURES_PER_VERSION = 2
 

@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from depalma.model.jobs import Columns, JobSpec
-from depalma.model.map_rows import entries_in
+from depalma.model.submission.map_rows import entries_in
 
 _COMMAND: msgspec.msgpack.Decoder[JobSpec | tuple[str, ...]] = msgspec.msgpack.Decoder(JobSpec | tuple[str, ...])
 _MAX_CHARACTERS = 131_072

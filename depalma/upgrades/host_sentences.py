@@ -7,8 +7,8 @@ import re
 from msgspec.structs import replace
 
 from depalma.model import HostFacts
-from depalma.model.characters import ascii_int
-from depalma.model.hosts import HostProblem, Isolation
+from depalma.model.machines.hosts import HostProblem, Isolation
+from depalma.model.text.characters import ascii_int
 
 _UNHEALTHY = re.compile(r"unhealthy \(([a-z]{1,20})\): (.*)", re.DOTALL)
 _QUARANTINE = re.compile(r".* tried again after ([0-9]{1,9}) s")

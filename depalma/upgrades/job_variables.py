@@ -13,9 +13,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from depalma.model import JobSpec
-from depalma.model.characters import ascii_int
-from depalma.model.job_paths import HostCwd, OutsideImage, SlurmScript, SubmitDirectory
+from depalma.model.data.job_paths import HostCwd, OutsideImage, SlurmScript, SubmitDirectory
 from depalma.model.jobs import Parent
+from depalma.model.text.characters import ascii_int
 
 _MAIL_TYPE, _MAIL_USER = "DEPALMA_MAIL_TYPE", "DEPALMA_MAIL_USER"
 _PARENT, _LOG_LEVELS = "DEPALMA_PARENT", "DEPALMA_LOG_LEVELS"

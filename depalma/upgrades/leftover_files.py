@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from depalma.model.working_directory import LeftoverFile
+from depalma.model.data.working_directory import LeftoverFile
 
 
 def mode_of(file: LeftoverFile) -> int:

@@ -11,8 +11,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import astuple, replace
 
-from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import (
+from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.commands import (
     AddCode,
     AnyLogCommand,
     Applied,
@@ -25,7 +25,7 @@ from depalma.state.commands import (
     LogEntry,
     RetryJobs,
 )
-from depalma.state.commands.base import Origin
+from depalma.master.state.commands.base import Origin
 from depalma.upgrades.host_sentences import problem_in
 from depalma.upgrades.mail_sentences import says_dropped
 from depalma.upgrades.values import upgraded

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from depalma.model.protocol import Output, Welcome
-from depalma.model.working_directory import FILE_UNREADABLE, FILES_REMOVED
+from depalma.model.data.working_directory import FILE_UNREADABLE, FILES_REMOVED
+from depalma.model.protocols.agents import Output, Welcome
 
 _ALL_CAPABILITIES_OF_0_6 = 6
 

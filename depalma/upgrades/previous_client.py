@@ -8,7 +8,7 @@ from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from depalma.model import JobSpec
-from depalma.model.typed_commands import argv_of, command_line
+from depalma.model.submission.typed_commands import argv_of, command_line
 
 #: Without these fields a client of 0.6 would refuse requests, or send its data in forms that hosts no longer expect.
 IN_LIST_OF_MASTERS: Mapping[str, object] = {"feature_level": 6}

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from depalma import __version__
-from depalma.model.http_headers import VERSION_HEADER
+from depalma.model.protocols.http_headers import VERSION_HEADER
 
 #: The codes with which a master refuses a field, a query parameter or a route that it does not know.
 _UNKNOWN = frozenset({"bad_field", "not_found", "method_not_allowed"})

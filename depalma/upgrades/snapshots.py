@@ -5,11 +5,11 @@ from __future__ import annotations
 import msgspec
 from msgspec import Struct
 
-from depalma.model.code_tree import CodeEntry
-from depalma.state.event_log import EventRecord
-from depalma.state.request_dedup import Answer
-from depalma.state.snapshot import pieces
-from depalma.state.snapshot.records import HostRecord, JobRecord
+from depalma.master.state.event_log import EventRecord
+from depalma.master.state.request_dedup import Answer
+from depalma.master.state.snapshot import pieces
+from depalma.master.state.snapshot.records import HostRecord, JobRecord
+from depalma.model.software.code_tree import CodeEntry
 from depalma.upgrades.agent_reports import upgraded_facts
 from depalma.upgrades.host_sentences import problem_in
 from depalma.upgrades.mail_sentences import says_dropped

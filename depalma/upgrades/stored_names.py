@@ -2,7 +2,7 @@
 
 Release 0.1 stored names without Unicode normalisation, also with decomposed accents, and the state compares names
 exactly. As long as a limit, quota, share, label or webhook has such a name, it stands for the normalised one
-(`model/names.py`).
+(`model/text/names.py`).
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from depalma.event_loop import in_slices
+from depalma.common.event_loop import in_slices
+from depalma.master.state import commands as c
+from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.queue.label_constraints import rule_of
+from depalma.master.state.steps import listed
 from depalma.model import JobSpec
-from depalma.model.names import normalised
-from depalma.state import commands as c
-from depalma.state.cluster_state import ClusterState
-from depalma.state.queue.label_constraints import rule_of
-from depalma.state.steps import listed
+from depalma.model.text.names import normalised
 
 #: Fields of commands and of specs, and the kind of the names in them.
 _KINDS = {"user": "user", "users": "user", "tags": "tag", "limits": "tag", "labels": "label", "drop_labels": "label"}

@@ -10,11 +10,11 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
+from depalma.master.state.attempt_history import AttemptHistory
+from depalma.master.state.completions import SharedOutcome
+from depalma.master.state.unmet_needs import UnmetNeed
 from depalma.model import Report
-from depalma.model.characters import ascii_int
-from depalma.state.attempt_history import AttemptHistory
-from depalma.state.completions import SharedOutcome
-from depalma.state.unmet_needs import UnmetNeed
+from depalma.model.text.characters import ascii_int
 
 Ending = TypeVar("Ending", Report, SharedOutcome)
 

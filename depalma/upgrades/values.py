@@ -9,7 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.model import HostFacts, JobSpec, Report
-from depalma.model.protocol import Output
+from depalma.model.protocols.agents import Output
 from depalma.upgrades.agent_reports import upgraded_facts, upgraded_report
 from depalma.upgrades.previous_agent import upgraded_output
 from depalma.upgrades.specs import upgraded_spec

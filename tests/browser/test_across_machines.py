@@ -22,7 +22,7 @@ from chaos.requirements import missing
 from chaos.shell import run
 from chaos.sshd import SshMachines
 from depalma import Client
-from depalma.security.certificates import CertificateAuthority, member_file
+from depalma.common.security.certificates import CertificateAuthority, member_file
 from tests.browser.driver import COMPLETE, chromium
 from tests.system.calm import STEADY
 

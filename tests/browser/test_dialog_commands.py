@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
-from depalma.web.files import STATIC
+from depalma.master.web.files import STATIC
 from tests.browser.driver import chromium, sign_in, visit
 from tests.browser.lab import Lab
 from tests.support.directories import write_files

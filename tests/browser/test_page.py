@@ -24,7 +24,7 @@ import pytest
 from playwright.sync_api import Browser, Locator, Page, Route, expect
 
 from depalma import items
-from depalma.client import blobs
+from depalma.client.transfers import blobs
 from depalma.ctl.main import cli
 from depalma.ctl.render.eta import Estimate
 from tests.browser.driver import COMPLETE, call, chromium, sign_in, visit

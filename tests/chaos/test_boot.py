@@ -14,7 +14,7 @@ from chaos.booting_lab import NEEDS, BootingLab, booting_lab
 from chaos.shell import run
 from chaos.waiting import wait_until
 from chaos.workstation import HOME, UID, USER, Workstation
-from depalma.client.job import JobHandle
+from depalma.client.jobs.handles import JobHandle
 
 pytestmark = pytest.mark.timeout(900)
 FOLDER = f"{HOME}/.local/state/depalma/clusters/lab"

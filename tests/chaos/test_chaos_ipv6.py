@@ -20,7 +20,7 @@ from chaos.network import HUB, Network
 from chaos.shell import run
 from chaos.waiting import wait_until
 from depalma.client.client import Client
-from depalma.local.processes import Daemon, stop_all
+from depalma.deploy.local.processes import Daemon, stop_all
 
 pytestmark = pytest.mark.timeout(240)
 #: With this lease, a task that moves within the test was reported dead.

@@ -22,7 +22,7 @@ from chaos.shell import run
 from chaos.sshd import SshMachines
 from chaos.waiting import wait_until
 from depalma.client.client import Client
-from depalma.model.hosts import host_and_port
+from depalma.model.machines.hosts import host_and_port
 
 CLUSTER = "lab"
 #: Each starts some twenty processes, several times, and installs once.

@@ -16,8 +16,8 @@ from chaos.mounts import MountedFileSystems
 from chaos.network import Network
 from chaos.waiting import wait_until
 from depalma import Client
-from depalma.local import processes
-from depalma.model.manifests import BATCH_BYTES
+from depalma.deploy.local import processes
+from depalma.model.data.manifests import BATCH_BYTES
 from tests.chaos.test_power_cut import ctl
 
 pytestmark = pytest.mark.timeout(600)

@@ -14,7 +14,7 @@ import pytest
 
 from chaos.shell import run
 from chaos.waiting import wait_until
-from depalma.backup.directory import BackupDirectory
+from depalma.master.backup.directory import BackupDirectory
 from tests.chaos.test_cluster_over_ssh import Lab, lab
 
 pytestmark = pytest.mark.timeout(900)

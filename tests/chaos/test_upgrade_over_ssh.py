@@ -14,7 +14,7 @@ import pytest
 
 from chaos.waiting import wait_until
 from depalma import __version__
-from depalma.files.package_files import uv_program
+from depalma.common.files.package_files import uv_program
 from tests.chaos.test_cluster_over_ssh import ROOT, Lab, actions, joined, lab, pids, states
 from tests.compat.releases import COMMITS, PREVIOUS, released
 from tests.compat.upgrade_load import under_load
@@ -75,7 +75,7 @@ def test_an_upgrade_changes_nothing_or_goes_through_and_tasks_go_on(
         with made.client() as client, under_load(previous, variables_of(made), tmp_path, client) as load:
             made.environ["PYTHONPATH"] = str(breakable_release(tmp_path / "new"))
 
-            for module in ("depalma.backup.before_upgrade", "depalma.remote"):
+            for module in ("depalma.master.backup.before_upgrade", "depalma.remote"):
                 with broken(made, module, *"abc"):
                     rows, said = made.ctl("up", "--offline", code=1)
                 assert "nothing was changed" in said
@@ -188,7 +188,7 @@ def test_a_stopped_cluster_is_backed_up_before_its_upgrade_and_only_then(
         made.ctl("down")
 
         made.environ["PYTHONPATH"] = str(breakable_release(tmp_path / "new"))
-        with broken(made, "depalma.backup.before_upgrade", "a"):
+        with broken(made, "depalma.master.backup.before_upgrade", "a"):
             rows, said = made.ctl("up", "--offline", code=1)
         assert "nothing was changed" in said
         assert not any(pids(rows).values())

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from chaos.waiting import wait_until
-from depalma.local.forked_daemons import DaemonForkServer, ForkedDaemon
+from depalma.deploy.local.forked_daemons import DaemonForkServer, ForkedDaemon
 
 Daemon = ForkedDaemon | subprocess.Popen[bytes]
 

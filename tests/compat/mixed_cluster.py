@@ -14,7 +14,7 @@ from typing import Any
 
 from chaos import waiting
 from depalma import Client
-from depalma.local.forked_daemons import DaemonForkServer
+from depalma.deploy.local.forked_daemons import DaemonForkServer
 from tests.compat.daemons import Daemon, end_daemons, start_daemon
 from tests.compat.releases import Release
 

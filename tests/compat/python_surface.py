@@ -16,7 +16,7 @@ from tests.compat.comparison import Facts, Owners
 
 #: What documentation and docstrings tell users to import.
 MODULES = (
-    "depalma", "depalma.errors", "depalma.items", "depalma.archive", "depalma.accounting", "depalma.config",
+    "depalma", "depalma.errors", "depalma.items", "depalma.archive", "depalma.accounting",
     "depalma.client.wire", "depalma.testing", "depalma.testing.replay",
 )  # fmt: skip
 #: Of this one only what users get from others.
@@ -26,7 +26,7 @@ VALUES = "depalma.model"
 INNER = frozenset([
     *(f"depalma.Client.submit().{name}" for name in ("broken", "deliver", "ended", "fail", "settle")),
     *(f"depalma.Executor.submit().{name}" for name in ("fail", "settle")),
-    "depalma.Client.endpoints", "depalma.Client.request", "depalma.config.Settings.lease_times",
+    "depalma.Client.endpoints", "depalma.Client.request",
 ])  # fmt: skip
 #: What the language does with an object.
 PROTOCOLS = frozenset([

@@ -9,15 +9,19 @@ from __future__ import annotations
 import random
 import sys
 from collections.abc import Iterator
+from importlib import import_module
 from itertools import islice
 from pathlib import Path
 from typing import Any
 
 from msgspec import msgpack
 
+from depalma import master
 from depalma.consensus import recovery
-from depalma.state import commands
 from tests.unit.state.conftest import Bench, Fuzzer
+
+# Up to 0.6, `master` was one file, and the state lay beside it.
+commands = import_module("depalma.master.state.commands" if hasattr(master, "__path__") else "depalma.state.commands")
 
 #: A run has this many rounds of this many commands. A snapshot is taken after each round.
 ROUNDS, COMMANDS = 4, 200

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any
 
 from chaos import waiting
-from depalma.local.forked_daemons import DaemonForkServer
+from depalma.deploy.local.forked_daemons import DaemonForkServer
 from tests.compat.daemons import Daemon, end_daemons, start_daemon
 from tests.support.gpus import Device
 

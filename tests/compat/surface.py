@@ -14,15 +14,15 @@ from pathlib import Path
 from typing import get_type_hints
 
 import depalma
-from depalma import config
 
 # The only names that users do not know, as nothing that they see lists these. Where one moves, its line here changes.
 from depalma.agent.driver import EXIT_CUT_OFF, EXIT_FAULT, EXIT_REFUSED
-from depalma.api.problems import STATUS as STATUS_OF_ERROR_CODES
+from depalma.common import config
 from depalma.errors import ConfigError
+from depalma.master.api.problems import STATUS as STATUS_OF_ERROR_CODES
+from depalma.master.state.queries.events import KINDS as EVENT_KINDS
 from depalma.model import ERROR_CODES as ERROR_CODES_OF_TASKS
 from depalma.remote import EXIT_IN_USE, EXIT_USAGE
-from depalma.state.queries.events import KINDS as EVENT_KINDS
 from tests.compat.command_surface import command_surface, script_surface
 from tests.compat.comparison import Facts, Owners, Surface
 from tests.compat.live_surface import live_surface

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from depalma import Client
-from depalma.local.forked_daemons import DaemonForkServer
+from depalma.deploy.local.forked_daemons import DaemonForkServer
 from tests.compat.answers import FINAL, answer, differences, settled
 from tests.compat.command_surface import run
 from tests.compat.packing import BACKUPS, unpack

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from msgspec import msgpack
 
-from depalma.model.releases import release_of
-from depalma.state.machine import ClusterStateMachine
-from depalma.state.snapshot import codec
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.master.state.snapshot import codec
+from depalma.model.machines.releases import release_of
 from tests.compat import states
 from tests.compat.answers import differences
 from tests.compat.packing import CONDITIONS, unpack

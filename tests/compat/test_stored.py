@@ -22,10 +22,10 @@ from typing import Any
 import pytest
 
 from depalma import Client, JobHandle
+from depalma.deploy.local.forked_daemons import DaemonForkServer
 from depalma.errors import HostMismatch, Rejected
-from depalma.history.database import STEPS
-from depalma.local.forked_daemons import DaemonForkServer
-from depalma.model.hosts import Isolation
+from depalma.master.history.database import STEPS
+from depalma.model.machines.hosts import Isolation
 from tests.compat.answers import FINAL, ON_ITS_HOST, answer, differences, settled
 from tests.compat.command_surface import run
 from tests.compat.packing import AGENTS, CONDITIONS, unpack

@@ -19,11 +19,11 @@ import tempfile
 from pathlib import Path
 
 from depalma import __version__, items
+from depalma.common.security.certificates import CertificateFiles
 from depalma.consensus import Member, NotLeader, OutcomeUnknown, Replica, ReplicaSettings
+from depalma.master.state import commands as c
+from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import HostFacts, JobSpec, Payload, Report
-from depalma.security.certificates import CertificateFiles
-from depalma.state import commands as c
-from depalma.state.machine import ClusterStateMachine
 from tests.support.certificates import CLUSTER, throwaway_secrets
 
 KEPT = "m1"

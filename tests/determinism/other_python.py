@@ -13,8 +13,8 @@ from typing import Any
 
 from msgspec import msgpack
 
-from depalma.state.commands import Applied
-from depalma.state.machine import ClusterStateMachine, digest_of
+from depalma.master.state.commands import Applied
+from depalma.master.state.machine import ClusterStateMachine, digest_of
 
 
 def apply(stage: list[bytes], logs: list[list[bytes]]) -> list[dict[str, Any]]:

@@ -10,9 +10,9 @@ from typing import Any
 from msgspec import inspect
 from msgspec.structs import replace
 
+from depalma.master.state import commands as c
 from depalma.model import Dependency, JobSpec
-from depalma.model.images import Image, Layer, PlatformImage
-from depalma.state import commands as c
+from depalma.model.software.images import Image, Layer, PlatformImage
 from tests.unit.state.conftest import Bench, Fuzzer
 from tests.unit.state.kind_examples import ACCEPTED, DIGEST, SPEC, TREE, set_stage
 

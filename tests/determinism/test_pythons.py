@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 from msgspec import msgpack
 
-from depalma.model.characters import is_printable
-from depalma.state import commands as c
-from depalma.state.commands.base import Origin
+from depalma.master.state import commands as c
+from depalma.master.state.commands.base import Origin
+from depalma.model.text.characters import is_printable
 from tests.determinism.other_python import unicode_tables
 from tests.determinism.planted_commands import new_stage, planted_examples, planted_history
 from tests.support.seeds import SEED

@@ -1,4 +1,4 @@
-"""All code that the state machine can reach keeps the rules of determinism (depalma/state/DESIGN.md)."""
+"""All code that the state machine can reach keeps the rules of determinism (depalma/master/state/DESIGN.md)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from depalma.state.commands import encode
+from depalma.master.state.commands import encode
 from tests.determinism.expression_types import ExpressionTypes
 from tests.determinism.planted_commands import new_stage, planted_history
 from tests.determinism.reachable_code import Definition, reachable_from
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.one_python
 
 ROOT = Path(__file__).parents[2]
 
-#: Expressions that break a rule and are deterministic all the same, by their definition in `depalma.state`.
+#: Expressions that break a rule and are deterministic all the same, by their definition in `depalma.master.state`.
 EXEMPT = {
     # These values are typed as `Any`, but are numbers or texts.
     "audit.entry_of": ["str(answer)"],
@@ -63,7 +63,7 @@ SAMPLE_PARAMETERS = "text: str, number: float, names: set[str], error: ValueErro
 
 @pytest.fixture(scope="module")
 def reachable() -> list[Definition]:
-    return reachable_from(ROOT, "depalma.state.machine.ClusterStateMachine")
+    return reachable_from(ROOT, "depalma.master.state.machine.ClusterStateMachine")
 
 
 @pytest.fixture(scope="module")
@@ -88,10 +88,10 @@ def test_reachable_code_uses_only_what_is_allowed(reachable: list[Definition], t
         for definition in reachable
         for node, rule in Checker(definition, types).violations()
     }
-    exempt = {(f"depalma.state.{name}", each) for name, expressions in EXEMPT.items() for each in expressions}
+    exempt = {(f"depalma.master.state.{name}", each) for name, expressions in EXEMPT.items() for each in expressions}
 
     violations = [f"{name}: `{code}` {rule}" for (name, code), rule in found.items() if (name, code) not in exempt]
-    assert not violations, "\n".join(["see Determinism in depalma/state/DESIGN.md", *violations])
+    assert not violations, "\n".join(["see Determinism in depalma/master/state/DESIGN.md", *violations])
     assert not exempt - found.keys(), "these exemptions are no longer needed"
 
 

@@ -11,7 +11,7 @@ import pytest
 import pytest_asyncio
 
 from depalma.agent.directory.agent_directory import empty_directory
-from depalma.local.forked_daemons import DaemonForkServer
+from depalma.deploy.local.forked_daemons import DaemonForkServer
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 

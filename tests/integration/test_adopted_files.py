@@ -14,8 +14,8 @@ import psutil
 import pytest
 
 from depalma.agent.blobs.blob_transfer import BlobTransfer
-from depalma.blob_files.chunked_files import verify_file
-from depalma.files.chunking import manifest_of
+from depalma.common.blob_files.chunked_files import verify_file
+from depalma.common.files.chunking import manifest_of
 
 DATA = random.Random(0).randbytes(9_000_000)
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from depalma.model import JobSpec
-from depalma.model.protocol import Assignment
+from depalma.model.protocols.agents import Assignment
 from tests.support.fake_leader import AgentProcess, FakeLeader
 from tests.support.source_tasks import Slot
 

@@ -10,10 +10,10 @@ import pytest
 
 from depalma.agent.blobs.blob_cache import MOST_CACHED, BlobCache
 from depalma.agent.code.log_replay import CACHED_CODE_TREES
-from depalma.files.archive import pack
+from depalma.common.files.archive import pack
 from depalma.model import JobSpec
-from depalma.model.code_tree import CodeEntry
-from depalma.model.protocol import Assignment
+from depalma.model.protocols.agents import Assignment
+from depalma.model.software.code_tree import CodeEntry
 from tests.support.directories import paths_below
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 

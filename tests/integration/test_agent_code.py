@@ -9,10 +9,10 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from depalma.files.archive import pack
+from depalma.common.files.archive import pack
 from depalma.model import JobSpec, Report
-from depalma.model.code_tree import CodeEntry, code_tree_at, tree_digest
-from depalma.model.protocol import Assignment
+from depalma.model.protocols.agents import Assignment
+from depalma.model.software.code_tree import CodeEntry, code_tree_at, tree_digest
 from tests.support.fake_leader import TOKEN, AgentProcess, FakeLeader, wait_until
 
 

@@ -12,10 +12,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from depalma.files.archive import pack
+from depalma.common.files.archive import pack
 from depalma.model import JobSpec, Report
-from depalma.model.code_tree import CodeEntry, code_tree_at, command_digest, sign, tree_digest
-from depalma.model.protocol import Assignment, CodeAcknowledged
+from depalma.model.protocols.agents import Assignment, CodeAcknowledged
+from depalma.model.software.code_tree import CodeEntry, code_tree_at, command_digest, sign, tree_digest
 from tests.support.fake_leader import TOKEN, AgentProcess, FakeLeader, wait_until
 
 

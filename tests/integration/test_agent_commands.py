@@ -16,7 +16,7 @@ import pytest
 from depalma.agent.core.notices import ANNOUNCE_AFTER_S
 from depalma.model import JobSpec
 from depalma.model.jobs import Alternative
-from depalma.model.protocol import Assignment
+from depalma.model.protocols.agents import Assignment
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

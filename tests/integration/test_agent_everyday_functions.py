@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from depalma.model import JobSpec
-from depalma.model.faults import LOST_OUTPUT, Fault
+from depalma.model.attempts.faults import LOST_OUTPUT, Fault
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 from tests.support.source_tasks import Slot
 

@@ -13,9 +13,19 @@ import psutil
 import pytest
 
 from depalma.model import JobSpec, Payload
-from depalma.model import exec_protocol as talk
-from depalma.model.exec_protocol import CHUNK_BYTES, PER_HOST, WINDOW_BYTES, Credit, Data, End, Exited, Signal, Size
-from depalma.model.protocol import Assignment, CloseExec, ExecEnded, ExecMessage, OpenExec
+from depalma.model.protocols import exec_sessions as talk
+from depalma.model.protocols.agents import Assignment, CloseExec, ExecEnded, ExecMessage, OpenExec
+from depalma.model.protocols.exec_sessions import (
+    CHUNK_BYTES,
+    PER_HOST,
+    WINDOW_BYTES,
+    Credit,
+    Data,
+    End,
+    Exited,
+    Signal,
+    Size,
+)
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -18,9 +18,9 @@ import pytest
 
 from chaos.waiting import guarantee
 from depalma.agent.monitor.clock import boottime
-from depalma.local.forked_daemons import DaemonForkServer
+from depalma.deploy.local.forked_daemons import DaemonForkServer
 from depalma.model import JobSpec, Report
-from depalma.model.protocol import Assignment, Refused
+from depalma.model.protocols.agents import Assignment, Refused
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 HIDES = """

@@ -14,7 +14,7 @@ import psutil
 import pytest
 
 from depalma.model import JobSpec, Payload, Report
-from depalma.model.protocol import Assignment
+from depalma.model.protocols.agents import Assignment
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 cloudpickle.register_pickle_by_value(sys.modules[__name__])

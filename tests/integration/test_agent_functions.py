@@ -15,7 +15,7 @@ import pytest
 from depalma.items import pack as pack_items
 from depalma.model import JobSpec, Payload, Report
 from depalma.model.jobs import Alternative
-from depalma.model.protocol import Assignment
+from depalma.model.protocols.agents import Assignment
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 # What these functions refer to must travel with them: no worker can import this file.

@@ -18,7 +18,7 @@ from depalma.agent.directory.disk_space import Ballast
 from depalma.agent.directory.report_store import ReportStore
 from depalma.agent.host.health_checks import CheckProgram, directory_check
 from depalma.model import JobSpec, Report
-from depalma.model.protocol import Assignment
+from depalma.model.protocols.agents import Assignment
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from depalma.model import JobSpec, Report
-from depalma.model.protocol import Assignment, Refused, Welcome
+from depalma.model.protocols.agents import Assignment, Refused, Welcome
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 #: Says that it began, goes on until it is warned, says so, and tidies up.

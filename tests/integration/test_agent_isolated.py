@@ -12,7 +12,7 @@ import cloudpickle
 import pytest
 
 from depalma.model import JobSpec, Payload, Report
-from depalma.model.protocol import Assignment
+from depalma.model.protocols.agents import Assignment
 from tests.support.fake_leader import AgentProcess, FakeLeader
 
 # What these functions refer to must travel with them: no worker can import this file.

@@ -14,7 +14,7 @@ import pytest
 import pytest_asyncio
 
 from depalma.model import ERROR_CODES, JobSpec, Payload
-from depalma.model.protocol import Assignment
+from depalma.model.protocols.agents import Assignment
 from tests.support.directories import paths_below
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 

@@ -10,7 +10,7 @@ import pytest
 
 from depalma.agent.monitor import process_tree
 from depalma.model import JobSpec
-from depalma.model.protocol import Assignment
+from depalma.model.protocols.agents import Assignment
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 

@@ -14,7 +14,7 @@ import pytest
 from chaos.waiting import guarantee
 from depalma.agent.monitor import takeover
 from depalma.model import AttemptRef
-from depalma.model.lease import SurvivalRule
+from depalma.model.machines.lease import SurvivalRule
 from tests.integration.test_agent_users import Host, call, is_dead, shell
 from tests.support.fake_leader import FakeLeader, wait_until
 

@@ -9,10 +9,10 @@ from pathlib import Path
 import psutil
 
 from chaos.waiting import guarantee
-from depalma.files import pause_file
+from depalma.common.files import pause_file
 from depalma.model import JobSpec
-from depalma.model.owner_policy import HostPause
-from depalma.model.protocol import Assignment
+from depalma.model.machines.owner_policy import HostPause
+from depalma.model.protocols.agents import Assignment
 from tests.integration.conftest import running
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 

@@ -13,9 +13,9 @@ from pathlib import Path
 import cloudpickle
 import pytest
 
-from depalma.files import task_files
+from depalma.common.files import task_files
 from depalma.model import JobSpec, Payload, Report
-from depalma.model.protocol import Assignment
+from depalma.model.protocols.agents import Assignment
 from tests.support.directories import paths_below
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 

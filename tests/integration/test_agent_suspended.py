@@ -6,10 +6,10 @@ from pathlib import Path
 
 import cloudpickle
 
-from depalma.files import pause_file
+from depalma.common.files import pause_file
 from depalma.model import JobSpec
-from depalma.model.owner_policy import HostPause
-from depalma.model.protocol import Assignment
+from depalma.model.machines.owner_policy import HostPause
+from depalma.model.protocols.agents import Assignment
 from tests.integration.test_agent_owner import FUNCTION, TREE, is_still, states, tree, words
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 

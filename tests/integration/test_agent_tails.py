@@ -15,9 +15,9 @@ from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.directory.agent_directory import OutputFiles
 from depalma.agent.output import output_tails
 from depalma.agent.output.output_tails import OutputTails
-from depalma.local.forked_daemons import DaemonForkServer
+from depalma.deploy.local.forked_daemons import DaemonForkServer
 from depalma.model import JobSpec
-from depalma.model.output_tail import AttemptTail, unpack
+from depalma.model.output.tail import AttemptTail, unpack
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 DEAD = "http://127.0.0.1:9"

@@ -23,12 +23,13 @@ import pytest_asyncio
 
 from chaos.waiting import guarantee
 from depalma.agent.monitor import process_tree
-from depalma.files import task_files
-from depalma.model import AttemptRef, JobSpec, Payload, Report, exec_protocol
-from depalma.model import protocol as wire
-from depalma.model.hosts import Isolation
+from depalma.common.files import task_files
+from depalma.model import AttemptRef, JobSpec, Payload, Report
 from depalma.model.jobs import Project
-from depalma.model.projects import Environment
+from depalma.model.machines.hosts import Isolation
+from depalma.model.protocols import agents as wire
+from depalma.model.protocols import exec_sessions as exec_protocol
+from depalma.model.software.projects import Environment
 from tests.support.directories import paths_below
 from tests.support.fake_leader import TOKEN, AgentProcess, FakeLeader, wait_until
 from tests.support.package_server import lock_of, serving

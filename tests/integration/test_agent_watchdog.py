@@ -11,7 +11,7 @@ import pytest
 
 from chaos.waiting import guarantee
 from depalma.model import JobSpec
-from depalma.model.protocol import Assignment
+from depalma.model.protocols.agents import Assignment
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 from tests.support.processes import named
 

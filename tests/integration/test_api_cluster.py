@@ -16,11 +16,11 @@ import pytest
 
 from chaos.waiting import TooLate
 from depalma import items
-from depalma.audit.log import AuditQuery
-from depalma.config import ClusterConfig, MasterConfig, load_secrets
-from depalma.local.directory import free_ports
-from depalma.master import Master
-from depalma.model.wire import FrameReader
+from depalma.common.config import ClusterConfig, MasterConfig, load_secrets
+from depalma.deploy.local.directory import free_ports
+from depalma.master.audit.log import AuditQuery
+from depalma.master.daemon import Master
+from depalma.model.protocols.results import FrameReader
 from tests.support.certificates import throwaway_secrets
 
 BODY = {"kind": "command", "argv": ["true"]}

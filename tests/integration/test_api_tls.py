@@ -21,17 +21,14 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from depalma.agent.host.joining import JoinFailed, join
-from depalma.api import listener as port
-from depalma.api.listener import Listener, ServerKeys
 from depalma.client.client import Client
 from depalma.client.http.connections import HttpConnection
 from depalma.client.http.transport import Request
-from depalma.errors import ConfigError, NoLeader, Rejected
-from depalma.http_server import HttpServerConnections
-from depalma.joining import JoinString, ca_hash
-from depalma.security import secret_files
-from depalma.security.certificate_names import role_of
-from depalma.security.certificates import (
+from depalma.common.http_server import HttpServerConnections
+from depalma.common.joining import JoinString, ca_hash
+from depalma.common.security import secret_files
+from depalma.common.security.certificate_names import role_of
+from depalma.common.security.certificates import (
     CA_FILE,
     HOSTS_FILE,
     HOSTS_KEY_FILE,
@@ -41,7 +38,10 @@ from depalma.security.certificates import (
     host_uri,
     member_file,
 )
-from depalma.security.trust import Trust, verifying
+from depalma.common.security.trust import Trust, verifying
+from depalma.errors import ConfigError, NoLeader, Rejected
+from depalma.master.api import listener as port
+from depalma.master.api.listener import Listener, ServerKeys
 from tests.support.certificates import CLUSTER, throwaway_secrets
 from tests.support.fake_leader import wait_until
 

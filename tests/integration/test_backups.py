@@ -18,28 +18,28 @@ import aiohttp
 import pytest
 from msgspec.structs import replace
 
-from depalma import config as cluster_file
-from depalma.audit.log import AuditQuery
-from depalma.backup import on_machine, schedule, worker_process
-from depalma.backup.choice import choose
-from depalma.backup.copying import mount_point
-from depalma.backup.databases import export_archive
-from depalma.backup.directory import BackupDirectory, read_manifest
-from depalma.backup.errors import Damaged
-from depalma.backup.hosted_blobs import commit_with_hosted
-from depalma.backup.manifest import ChunkedBlob, Manifest, kept
-from depalma.backup.restoring import restore_cluster_file, restore_masters, restore_secrets
-from depalma.backup.snapshot_inspection import inspect
-from depalma.backup.worker import SCRUB_PARTS, carry_out
-from depalma.backup.worker_process import CopyRequest, Outcome, SaveRequest
 from depalma.client.client import Client
-from depalma.ctl.commands.doctor_storage import backup_findings
+from depalma.common import config as cluster_file
+from depalma.common.files.chunking import manifest_of
+from depalma.ctl.commands.diagnosis.doctor_storage import backup_findings
 from depalma.errors import DepalmaError
-from depalma.files.chunking import manifest_of
-from depalma.master import Master
+from depalma.master.audit.log import AuditQuery
+from depalma.master.backup import on_machine, schedule, worker_process
+from depalma.master.backup.choice import choose
+from depalma.master.backup.copying import mount_point
+from depalma.master.backup.databases import export_archive
+from depalma.master.backup.directory import BackupDirectory, read_manifest
+from depalma.master.backup.errors import Damaged
+from depalma.master.backup.hosted_blobs import commit_with_hosted
+from depalma.master.backup.manifest import ChunkedBlob, Manifest, kept
+from depalma.master.backup.restoring import restore_cluster_file, restore_masters, restore_secrets
+from depalma.master.backup.snapshot_inspection import inspect
+from depalma.master.backup.worker import SCRUB_PARTS, carry_out
+from depalma.master.backup.worker_process import CopyRequest, Outcome, SaveRequest
+from depalma.master.daemon import Master
+from depalma.master.state.commands import AddUser, CancelJobs, ForgetJobs, RevokeHost, RevokeTokens
+from depalma.master.state.commands.base import Origin
 from depalma.model import Payload
-from depalma.state.commands import AddUser, CancelJobs, ForgetJobs, RevokeHost, RevokeTokens
-from depalma.state.commands.base import Origin
 from tests.support.one_master import COMMAND, eventually, running_master, submit
 
 DAY_S = 86_400

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from depalma.model import JobSpec
-from depalma.model.protocol import Assignment, JobTemplate
+from depalma.model.protocols.agents import Assignment, JobTemplate
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from depalma.files.package_files import uv_program
+from depalma.common.files.package_files import uv_program
 
 ROOT = Path(__file__).parents[2]
 

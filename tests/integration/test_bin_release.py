@@ -10,7 +10,7 @@ import zipfile
 from pathlib import Path
 
 from depalma import __version__
-from depalma.files.package_files import uv_program
+from depalma.common.files.package_files import uv_program
 from tests.support.user_projects import commit_all, git, write
 
 ROOT = Path(__file__).parents[2]

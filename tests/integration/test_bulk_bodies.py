@@ -15,15 +15,15 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from depalma.api import bulk_bodies, stream_relay
-from depalma.api.listener import Listener, ServerKeys
-from depalma.api.problems import Problem
-from depalma.blob_files.sending import send_bytes
 from depalma.client.http.connections import HttpConnection
 from depalma.client.http.transport import Request
-from depalma.http_server import HttpServerConnections
-from depalma.security.certificates import CA_FILE, CertificateFiles
-from depalma.security.trust import Trust, verifying
+from depalma.common.blob_files.sending import send_bytes
+from depalma.common.http_server import HttpServerConnections
+from depalma.common.security.certificates import CA_FILE, CertificateFiles
+from depalma.common.security.trust import Trust, verifying
+from depalma.master.api import bulk_bodies, stream_relay
+from depalma.master.api.listener import Listener, ServerKeys
+from depalma.master.api.problems import Problem
 from tests.support.certificates import CLUSTER, throwaway_secrets
 from tests.support.fake_leader import wait_until
 

@@ -13,10 +13,10 @@ import pytest
 from depalma.agent.gpus import nvidia
 from depalma.agent.gpus.meter import GpuMeter
 from depalma.agent.gpus.variables import CUDA, HIP, ROCR, gpu_variables
+from depalma.master.scheduler.foreign_load import is_gpu_busy
 from depalma.model import JobSpec
-from depalma.model.cards import Card
-from depalma.model.protocol import Assignment
-from depalma.scheduler.foreign_load import is_gpu_busy
+from depalma.model.machines.gpus import Card
+from depalma.model.protocols.agents import Assignment
 from tests.support.gpus import EXCLUSIVE_PROCESS, GPU_IS_LOST, NO_PERMISSION, PROHIBITED, VERSION_MISMATCH, Device, Nvml
 
 GIB = 1 << 30

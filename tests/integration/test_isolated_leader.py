@@ -9,9 +9,9 @@ from __future__ import annotations
 import asyncio
 
 from depalma.consensus import NotLeader, OutcomeUnknown
+from depalma.master.state.commands import AddHost
 from depalma.model import Load
-from depalma.model.protocol import Heartbeat, HeartbeatAnswer, Welcome
-from depalma.state.commands import AddHost
+from depalma.model.protocols.agents import Heartbeat, HeartbeatAnswer, Welcome
 from tests.integration.test_api_cluster import Cluster, cluster
 from tests.support.one_master import agent
 

@@ -9,10 +9,10 @@ import msgspec
 import pytest
 
 from depalma.errors import Rejected
-from depalma.master import Master
+from depalma.master.daemon import Master
+from depalma.master.state.commands import AddHost, AnyLogCommand, DrainHost, RemoveHost, SetHost, UndrainHost
 from depalma.model import AttemptRef, JobSpec, Report
-from depalma.model.protocol import Assign, Kill, Refused, Reports, ReportsCommitted, Started, Welcome
-from depalma.state.commands import AddHost, AnyLogCommand, DrainHost, RemoveHost, SetHost, UndrainHost
+from depalma.model.protocols.agents import Assign, Kill, Refused, Reports, ReportsCommitted, Started, Welcome
 from tests.support.one_master import (
     FACTS,
     ManualAgent,

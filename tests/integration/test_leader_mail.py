@@ -12,10 +12,10 @@ import msgspec
 import pytest
 import trustme
 
-from depalma.leader import mail, webhook_requests
-from depalma.master import Master
-from depalma.model.mail import MAIL_WEBHOOK
-from depalma.state.commands import CancelJobs
+from depalma.master.daemon import Master
+from depalma.master.leader import mail, webhook_requests
+from depalma.master.state.commands import CancelJobs
+from depalma.model.submission.mail import MAIL_WEBHOOK
 from tests.mail_server import MailServer, running_mail_server, tls_for
 from tests.support.one_master import COMMAND, eventually, running_master, submit
 

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from depalma import dispatcher
-from depalma.leader import dispatch_loop
-from depalma.leader.agent_session import AgentSession
-from depalma.leader.host_capacity import HostCapacity
-from depalma.model.protocol import Assign
+from depalma.master.leader import dispatch_loop
+from depalma.master.leader.agent_session import AgentSession
+from depalma.master.leader.host_capacity import HostCapacity
+from depalma.master.scheduler import dispatcher
+from depalma.model.protocols.agents import Assign
 from tests.support.one_master import agent, beating_until, running_master, submit
 
 

@@ -15,13 +15,14 @@ import msgspec
 import pytest
 
 from depalma.consensus import applier
-from depalma.leader import agent_sessions
-from depalma.leader.agent_session import AgentSession
-from depalma.leader.leader_services import LeaderServices
-from depalma.master import Master, _unhandled
+from depalma.master.daemon import Master, _unhandled
+from depalma.master.leader import agent_sessions
+from depalma.master.leader.agent_session import AgentSession
+from depalma.master.leader.leader_services import LeaderServices
+from depalma.master.state.commands import AddCode, AnyLogCommand, Applied, CancelJobs, HostLost
 from depalma.model import Load, Report
-from depalma.model.code_tree import sign, tree_digest
-from depalma.model.protocol import (
+from depalma.model.machines.releases import RELEASE, release_name
+from depalma.model.protocols.agents import (
     Assign,
     CodeAcknowledged,
     CodeLog,
@@ -36,8 +37,7 @@ from depalma.model.protocol import (
     Welcome,
     decode_from_agent,
 )
-from depalma.model.releases import RELEASE, release_name
-from depalma.state.commands import AddCode, AnyLogCommand, Applied, CancelJobs, HostLost
+from depalma.model.software.code_tree import sign, tree_digest
 from tests.support.one_master import FACTS, agent, beating_until, eventually, running_master, submit, succeeded
 
 #: Where one is to end: who beats all the time does not lose it although all stand still for a second or two.

@@ -17,10 +17,10 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from depalma.leader import webhook_delivery, webhook_requests
-from depalma.master import Master
-from depalma.state.commands import AddWebhook, RemoveWebhook, ReplayWebhook, SetWebhook, TryWebhook
-from depalma.state.outbox import Webhook
+from depalma.master.daemon import Master
+from depalma.master.leader import webhook_delivery, webhook_requests
+from depalma.master.state.commands import AddWebhook, RemoveWebhook, ReplayWebhook, SetWebhook, TryWebhook
+from depalma.master.state.outbox import Webhook
 from tests.support.one_master import COMMAND, eventually, free_port, running_master, submit
 
 SECRET = "s" * 40

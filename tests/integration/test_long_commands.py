@@ -13,13 +13,13 @@ import aiohttp
 import msgspec
 import pytest
 
-from depalma.leader.dry_run import trial_in_steps
-from depalma.master import Disposal, Master
+from depalma.master.daemon import Disposal, Master
+from depalma.master.leader.dry_run import trial_in_steps
+from depalma.master.state import commands as c
+from depalma.master.state.jobs import Job
+from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import MAX_TASKS, Load
-from depalma.model.protocol import Heartbeat, HeartbeatAnswer, Welcome
-from depalma.state import commands as c
-from depalma.state.jobs import Job
-from depalma.state.machine import ClusterStateMachine
+from depalma.model.protocols.agents import Heartbeat, HeartbeatAnswer, Welcome
 from tests.support.large_commands import AT, graph, spec
 from tests.support.one_master import agent, eventually, running_master
 

@@ -14,7 +14,7 @@ import urllib.request
 from pathlib import Path
 
 from chaos.waiting import TooLate
-from depalma.local.directory import free_ports
+from depalma.deploy.local.directory import free_ports
 
 LIMIT = 64
 

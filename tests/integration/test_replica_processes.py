@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from chaos.waiting import TooLate
-from depalma.local.directory import free_ports
+from depalma.deploy.local.directory import free_ports
 from tests.support.certificates import throwaway_secrets
 from tests.support.replicas import Replicas
 

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 import trustme
 
+from depalma.common.security import secret_files
+from depalma.common.security.certificates import CA_FILE, CertificateAuthority, load_certificates, member_file
 from depalma.consensus import ConsensusError, Replica, ReplicaSettings, tls
 from depalma.errors import ConfigError
-from depalma.security import secret_files
-from depalma.security.certificates import CA_FILE, CertificateAuthority, load_certificates, member_file
 from depalma.testing.ledger import Ledger
 from tests.support.certificates import CLUSTER
 from tests.support.replicas import Replicas, wait_until

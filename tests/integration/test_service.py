@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from chaos.waiting import wait_until
-from depalma.service import control, installation, launch, log_file, status
-from depalma.service.directory import Definition, Ending, ServiceDirectory
+from depalma.deploy.service import control, installation, launch, log_file, status
+from depalma.deploy.service.directory import Definition, Ending, ServiceDirectory
 
 
 @pytest.fixture

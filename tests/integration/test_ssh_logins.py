@@ -18,8 +18,8 @@ import pytest
 from chaos.waiting import wait_until
 from depalma.deploy import ssh
 from depalma.deploy.fleet import AT_ONCE
+from depalma.deploy.local.directory import free_ports
 from depalma.deploy.ssh import ControlSockets, HostFailed, Ssh
-from depalma.local.directory import free_ports
 
 SSHD = shutil.which("sshd")
 pytestmark = pytest.mark.skipif(SSHD is None or os.geteuid() != 0, reason="it needs root and sshd")

@@ -44,7 +44,7 @@ def handler(job: Job, timer: Timer) -> Steps[object]:
 
 
 def test_exactly_the_forgotten_ones_are_reported(tmp_path: Path) -> None:
-    steps = (ROOT / "depalma/state/steps.py").read_text()
+    steps = (ROOT / "depalma/master/state/steps.py").read_text()
     write(tmp_path / "depalma", {"__init__.py": "", "steps.py": steps, "handlers.py": HANDLERS})
     mypy = [sys.executable, "-m", "mypy", "--config-file", ROOT / "pyproject.toml", "depalma"]
 

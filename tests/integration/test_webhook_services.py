@@ -16,7 +16,7 @@ import pytest
 import trustme
 from aiohttp import web
 
-from depalma.leader import webhook_requests
+from depalma.master.leader import webhook_requests
 from tests.integration.test_leader_webhooks import add, of, receiving
 from tests.support.one_master import COMMAND, eventually, free_port, running_master, submit
 

@@ -7,10 +7,10 @@ from itertools import combinations
 
 import pytest
 
+from depalma.master.state.commands import SubmitJob
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.master.state.request_dedup import RequestDedup
 from depalma.model import JobSpec
-from depalma.state.commands import SubmitJob
-from depalma.state.machine import ClusterStateMachine
-from depalma.state.request_dedup import RequestDedup
 from depalma.testing import Violation
 from tests.support.job_load import JobLoad
 from tests.support.simulation import FAULTS_S, RUN_S, Simulation

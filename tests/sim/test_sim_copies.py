@@ -15,15 +15,15 @@ import pytest
 from msgspec.structs import replace
 
 from depalma import __version__
-from depalma.blob_files.errors import BadBlob
-from depalma.blobs.data_locations import DataLocations
-from depalma.blobs.host_copies import HostCopies
-from depalma.blobs.host_links import HostLink, HostLinks
+from depalma.common.blob_files.errors import BadBlob
+from depalma.master.blobs.data_locations import DataLocations
+from depalma.master.blobs.host_copies import HostCopies
+from depalma.master.blobs.host_links import HostLink, HostLinks
+from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.hosts import Drain, Host
 from depalma.model import HostFacts
-from depalma.model.blob_protocol import Call, Drop, Holding, Holdings, Keep, Release, Reply
-from depalma.model.hosts import HostIdentity
-from depalma.state.cluster_state import ClusterState
-from depalma.state.hosts import Drain, Host
+from depalma.model.machines.hosts import HostIdentity
+from depalma.model.protocols.blobs import Call, Drop, Holding, Holdings, Keep, Release, Reply
 from depalma.testing.clock import ManualClock, Timeline
 from tests.support.sim_loop import SimLoop
 

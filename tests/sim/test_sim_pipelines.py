@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from depalma.leader import task_messages
-from depalma.model.sources import Source
-from depalma.state.handlers import lost_results
+from depalma.master.leader import task_messages
+from depalma.master.state.handlers import lost_results
+from depalma.model.submission.sources import Source
 from depalma.testing.cluster import Violation
 from tests.support.simulation import Simulation, run
 

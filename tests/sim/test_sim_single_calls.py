@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.leader.agent_session import AgentSession
-from depalma.leader.task_messages import TaskMessages
+from depalma.master.leader.agent_session import AgentSession
+from depalma.master.leader.task_messages import TaskMessages
 from depalma.model import AttemptRef
 from tests.support.simulation import run
 

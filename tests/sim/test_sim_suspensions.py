@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from depalma.state import commands as c
-from depalma.state.commands import ResumeJobs, SuspendJobs
+from depalma.master.state import commands as c
+from depalma.master.state.commands import ResumeJobs, SuspendJobs
 from tests.support.job_load import JobLoad
 from tests.support.simulation import FAULTS_S, Simulation
 

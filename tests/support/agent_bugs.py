@@ -11,14 +11,14 @@ import msgspec
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import RenewLease
 from depalma.agent.core.leases import AgentLeases
-from depalma.leader.admission import Admission
-from depalma.leader.leader_services import LeaderServices
-from depalma.leader.leases import Leases
+from depalma.master.leader.admission import Admission
+from depalma.master.leader.leader_services import LeaderServices
+from depalma.master.leader.leases import Leases
+from depalma.master.state.commands import AnyLogCommand, AssignTasks, SubmitJob
+from depalma.master.state.handlers import checkpoints
+from depalma.master.state.hosts import Host
 from depalma.model import HostFacts
-from depalma.model.protocol import Assign, Assignment, HeartbeatAnswer, Hello, JobTemplate
-from depalma.state.commands import AnyLogCommand, AssignTasks, SubmitJob
-from depalma.state.handlers import checkpoints
-from depalma.state.hosts import Host
+from depalma.model.protocols.agents import Assign, Assignment, HeartbeatAnswer, Hello, JobTemplate
 from tests.support.sim_hosts import SimHosts
 
 

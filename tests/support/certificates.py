@@ -6,8 +6,8 @@ import fcntl
 from collections.abc import Iterable
 from pathlib import Path
 
-from depalma.security import secret_files
-from depalma.security.certificates import CA_FILE, HOSTS_FILE, member_file
+from depalma.common.security import secret_files
+from depalma.common.security.certificates import CA_FILE, HOSTS_FILE, member_file
 
 CLUSTER = "test"
 

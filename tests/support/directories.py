@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from depalma.files import task_files, walker
+from depalma.common.files import task_files, walker
 
 
 def write_files(root: Path, files: dict[str, bytes]) -> Path:

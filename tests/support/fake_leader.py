@@ -24,12 +24,12 @@ from aiohttp import WSMsgType, web
 from chaos.waiting import TooLate
 from depalma.agent.core.execution import NO_SLOT
 from depalma.agent.monitor import process_tree
-from depalma.local.forked_daemons import DaemonForkServer, ForkedDaemon
-from depalma.local.processes import launch, pause_s
+from depalma.deploy.local.forked_daemons import DaemonForkServer, ForkedDaemon
+from depalma.deploy.local.processes import launch, pause_s
 from depalma.model import AttemptRef, JobSpec, LoadHistory, Report
-from depalma.model import protocol as wire
-from depalma.model.lease import SurvivalRule
-from depalma.model.owner_policy import OwnerPolicy
+from depalma.model.machines.lease import SurvivalRule
+from depalma.model.machines.owner_policy import OwnerPolicy
+from depalma.model.protocols import agents as wire
 
 TOKEN = "t" * 40
 _WAIT_S = 30.0

@@ -16,11 +16,11 @@ import msgspec
 
 from depalma import items
 from depalma.consensus.errors import NotLeader
+from depalma.master.state import commands as c
+from depalma.master.state.machine import ClusterStateMachine, digest_of
+from depalma.master.state.queries.views import job_view
 from depalma.model import JobSpec, Payload
 from depalma.model.jobs import Alternative
-from depalma.state import commands as c
-from depalma.state.machine import ClusterStateMachine, digest_of
-from depalma.state.queries.views import job_view
 from depalma.testing.cluster import Answer, SimCluster, Violation
 from tests.support import client_promises
 from tests.support.history import History, Operation

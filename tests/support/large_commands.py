@@ -11,12 +11,12 @@ from math import isqrt
 from typing import Any, NamedTuple
 
 from depalma import items
+from depalma.master.state import commands as c
+from depalma.master.state.handlers.validation import MAX_GANG
+from depalma.master.state.steps import batches
 from depalma.model import MAX_TASKS, Dependency, JobSpec, Payload, Report
 from depalma.model.jobs import MAX_GRAPH
-from depalma.model.sources import MAX_SOURCES, SAME_SUBMISSION, Source, SourceGroup
-from depalma.state import commands as c
-from depalma.state.handlers.validation import MAX_GANG
-from depalma.state.steps import batches
+from depalma.model.submission.sources import MAX_SOURCES, SAME_SUBMISSION, Source, SourceGroup
 from tests.support.one_master import FACTS
 
 #: Far ahead, so that no real leader finds a timer due.

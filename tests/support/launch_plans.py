@@ -10,7 +10,7 @@ from depalma.agent.launch.basics import Basics
 from depalma.agent.launch.feature import Feature
 from depalma.agent.launch.plan import LaunchPlan
 from depalma.model import JobSpec
-from depalma.model.protocol import Assignment, JobTemplate
+from depalma.model.protocols.agents import Assignment, JobTemplate
 
 
 def plan_of(spec: JobSpec, *features: Feature, user: str = "", slot: str = "0") -> LaunchPlan:

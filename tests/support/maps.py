@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from depalma.model.jobs import Columns, JobSpec
-from depalma.model.map_rows import Row, argument_of
-from depalma.model.task_parameters import parameters_and_name
-from depalma.model.typed_commands import argv_of
+from depalma.model.submission.map_rows import Row, argument_of
+from depalma.model.submission.task_parameters import parameters_and_name
+from depalma.model.submission.typed_commands import argv_of
 
 
 def map_job(command: str | Sequence[str], width: int = 1, headings: Sequence[str] = ()) -> JobSpec:

@@ -15,12 +15,13 @@ from pathlib import Path
 import aiohttp
 
 from depalma import __version__
-from depalma.config import ClusterConfig, HostConfig, MasterConfig, Settings, load_secrets
-from depalma.local.directory import free_ports
-from depalma.master import Master
-from depalma.model import AttemptRef, HostFacts, JobSpec, Load, Report, protocol
-from depalma.model.protocol import FromAgent, Heartbeat, Hello, ToAgent
-from depalma.state.commands import SubmitJob
+from depalma.common.config import ClusterConfig, HostConfig, MasterConfig, Settings, load_secrets
+from depalma.deploy.local.directory import free_ports
+from depalma.master.daemon import Master
+from depalma.master.state.commands import SubmitJob
+from depalma.model import AttemptRef, HostFacts, JobSpec, Load, Report
+from depalma.model.protocols import agents as protocol
+from depalma.model.protocols.agents import FromAgent, Heartbeat, Hello, ToAgent
 from tests.support.certificates import throwaway_secrets
 
 FACTS = HostFacts(slots=2, cpus=2, memory_bytes=1, gpus=0, version=__version__, python="3.11", address="127.0.0.1")

@@ -7,12 +7,12 @@ from random import Random
 
 from depalma.agent.core import events as ev
 from depalma.agent.core.needs import BlobNeed
+from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.commands import SubmitJob
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.master.state.queue.sources import cause_of, outcome_of
 from depalma.model import JobSpec
-from depalma.model.sources import SAME_SUBMISSION, Source, SourceGroup
-from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import SubmitJob
-from depalma.state.machine import ClusterStateMachine
-from depalma.state.queue.sources import cause_of, outcome_of
+from depalma.model.submission.sources import SAME_SUBMISSION, Source, SourceGroup
 from depalma.testing.cluster import SimCluster, Violation
 from tests.support.sim_processes import SURE
 from tests.support.sim_results import attempt_of

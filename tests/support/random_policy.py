@@ -6,9 +6,9 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
-from depalma.model.cards import Card
+from depalma.master.state import commands as c
 from depalma.model.jobs import Alternative
-from depalma.state import commands as c
+from depalma.model.machines.gpus import Card
 
 #: Fields that make a spec invalid. (A task that is too large for every host is valid.)
 BAD_SPECS: tuple[dict[str, Any], ...] = (

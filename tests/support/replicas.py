@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any
 
 from chaos.waiting import TooLate, guarantee
+from depalma.common.security.certificates import CertificateFiles
 from depalma.consensus import Member, NotLeader, OutcomeUnknown, Replica, ReplicaSettings
-from depalma.local.directory import free_ports
-from depalma.security.certificates import CertificateFiles
+from depalma.deploy.local.directory import free_ports
 from depalma.testing.ledger import Ledger
 from tests.support.certificates import CLUSTER, throwaway_secrets
 

@@ -17,7 +17,7 @@ from typing import Any
 from chaos.cluster import ChaosCluster
 from chaos.network import HUB, Network
 from chaos.requirements import missing
-from depalma.config import Settings
+from depalma.common.config import Settings
 from tests.system.calm import CALM
 
 _CHECKOUT = Path(__file__).parents[2]

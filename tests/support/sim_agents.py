@@ -19,9 +19,10 @@ from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.outliving_commands import on_distinct_slots
 from depalma.agent.projects.needs import EnvironmentNeed, ProjectSnapshotNeed
 from depalma.agent.scratch.needs import StagedFilesNeed
-from depalma.model import AttemptRef, HostFacts, Load, Report, protocol
-from depalma.model.lease import CONFIRM_WITHIN_S
-from depalma.model.output_tail import OutputTail, not_kept
+from depalma.model import AttemptRef, HostFacts, Load, Report
+from depalma.model.machines.lease import CONFIRM_WITHIN_S
+from depalma.model.output.tail import OutputTail, not_kept
+from depalma.model.protocols import agents as protocol
 from depalma.testing.cluster import Violation
 from tests.support.sim_checkpoints import checkpoint_of
 from tests.support.sim_masters import SLOTS, SimMaster, drifting

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from depalma.blobs.data_locations import DataLocations
-from depalma.blobs.host_copies import HostCopies
-from depalma.blobs.host_links import HostLinks
+from depalma.master.blobs.data_locations import DataLocations
+from depalma.master.blobs.host_copies import HostCopies
+from depalma.master.blobs.host_links import HostLinks
+from depalma.master.state.cluster_state import ClusterState
 from depalma.model import AttemptRef
-from depalma.model.checkpoints import Checkpoint
-from depalma.model.protocol import Assignment
-from depalma.state.cluster_state import ClusterState
+from depalma.model.data.checkpoints import Checkpoint
+from depalma.model.protocols.agents import Assignment
 from depalma.testing.cluster import Violation
 
 

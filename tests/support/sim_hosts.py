@@ -10,10 +10,10 @@ from random import Random
 from msgspec.structs import replace
 
 from depalma.agent.core.agent_core import AgentCore
+from depalma.master.state.commands import SubmitJob
+from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import AttemptRef, JobSpec
-from depalma.model.lease import CONFIRM_WITHIN_S
-from depalma.state.commands import SubmitJob
-from depalma.state.machine import ClusterStateMachine
+from depalma.model.machines.lease import CONFIRM_WITHIN_S
 from depalma.testing.cluster import SimCluster, Violation
 from tests.support.sim_agents import SimAgent
 from tests.support.sim_masters import FAST, SETTINGS, SLOW, SimMaster, SimMasters

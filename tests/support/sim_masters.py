@@ -12,18 +12,18 @@ from typing import Any, cast
 
 from aiohttp import web
 
-from depalma.config import ClusterConfig, HostConfig, MasterConfig, Secrets, Settings
+from depalma.common.config import ClusterConfig, HostConfig, MasterConfig, Secrets, Settings
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.consensus.settings import Callback
 from depalma.errors import Rejected
-from depalma.leader.leader_services import LeaderServices
-from depalma.leader.rates import Rates
+from depalma.master.leader.leader_services import LeaderServices
+from depalma.master.leader.rates import Rates
+from depalma.master.state import commands as c
+from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.master.state.steps import Steps, at_once
 from depalma.model import AttemptRef
-from depalma.model.lease import DRIFT
-from depalma.state import commands as c
-from depalma.state.cluster_state import ClusterState
-from depalma.state.machine import ClusterStateMachine
-from depalma.state.steps import Steps, at_once
+from depalma.model.machines.lease import DRIFT
 from depalma.testing.clock import ManualClock, SkewedClock
 from depalma.testing.cluster import Answer, SimCluster
 from depalma.testing.node import SimNode

@@ -15,8 +15,8 @@ import msgspec
 from depalma.agent.core import events as ev
 from depalma.agent.monitor.messages import LEASE_OVER
 from depalma.model import AttemptRef, Payload, Report
-from depalma.model.gpu_fractions import WHOLE, parts_of
-from depalma.model.output_tail import OutputTail
+from depalma.model.machines.gpu_fractions import WHOLE, parts_of
+from depalma.model.output.tail import OutputTail
 from depalma.testing.clock import SkewedClock, Timeline
 from depalma.testing.cluster import Violation
 from tests.support.sim_checkpoints import CheckpointChecker

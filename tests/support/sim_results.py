@@ -7,8 +7,9 @@ from collections.abc import Iterable
 
 from depalma.agent.core import events as ev
 from depalma.agent.core.needs import BlobNeed, Need
-from depalma.model import AttemptRef, Payload, faults
-from depalma.model.faults import Fault
+from depalma.model import AttemptRef, Payload
+from depalma.model.attempts import faults
+from depalma.model.attempts.faults import Fault
 
 _PREFIX = "result of "
 

@@ -9,8 +9,8 @@ from typing import Any, Protocol
 from unittest.mock import patch
 
 from depalma.consensus.core import Core
-from depalma.state.handlers import checkpoints
-from depalma.state.machine import ClusterStateMachine
+from depalma.master.state.handlers import checkpoints
+from depalma.master.state.machine import ClusterStateMachine
 from depalma.testing.clock import SkewedClock
 from depalma.testing.cluster import Answer, SimCluster
 from depalma.testing.ledger import Ledger

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from random import Random
 
+from depalma.master.state.commands import SubmitJob
+from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import JobSpec
-from depalma.state.commands import SubmitJob
-from depalma.state.machine import ClusterStateMachine
 from depalma.testing.cluster import SimCluster
 from tests.support.job_load import JobClient, JobLoad
 from tests.support.sim_processes import SURE

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from depalma.model import JobSpec, Report
-from depalma.model.protocol import Assignment
+from depalma.model.protocols.agents import Assignment
 from tests.support.fake_leader import AgentProcess, FakeLeader
 
 

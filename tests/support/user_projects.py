@@ -17,7 +17,7 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import BinaryIO
 
-from depalma.files.package_files import run_tool, uv_program
+from depalma.common.files.package_files import run_tool, uv_program
 
 PASSWORD = "open-sesame"
 PYTHON = f"3.{sys.version_info.minor}"

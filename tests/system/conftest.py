@@ -19,8 +19,8 @@ import pytest
 
 from chaos.waiting import TooLate
 from depalma import Client, LocalCluster
-from depalma.local.forked_daemons import DaemonForkServer
-from depalma.local.processes import pause_s
+from depalma.deploy.local.forked_daemons import DaemonForkServer
+from depalma.deploy.local.processes import pause_s
 from tests.system.calm import CALM, START_S, STEADY
 
 Done = subprocess.CompletedProcess[str]
@@ -52,7 +52,7 @@ def start_cluster(fork_server: DaemonForkServer) -> Callable[..., LocalCluster]:
 
     def start(**options: Any) -> LocalCluster:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("depalma.local.cluster.DaemonForkServer", lambda _: fork_server)
+            patch.setattr("depalma.deploy.local.cluster.DaemonForkServer", lambda _: fork_server)
             return LocalCluster(**options)
 
     return start

@@ -41,7 +41,7 @@ echo "part $SLURM_ARRAY_TASK_ID"
 """
 MAKE_LAB = """
 import pathlib, sys
-from depalma.local.directory import make
+from depalma.deploy.local.directory import make
 make(pathlib.Path(sys.argv[1]), masters=3, agents=1, slots=3)
 """
 BEST_MODEL = "first recipe, rate 0.3"

@@ -19,9 +19,9 @@ from msgspec.structs import replace
 from chaos.waiting import TooLate
 from depalma import AsyncClient, Client, LocalCluster, NoLeader, Rejected
 from depalma.client.http.transport import Request
-from depalma.config import load
-from depalma.local import directory
-from depalma.security.certificates import CertificateAuthority
+from depalma.common.config import load
+from depalma.common.security.certificates import CertificateAuthority
+from depalma.deploy.local import directory
 
 Fresh = Callable[..., LocalCluster]
 WaitUntil = Callable[..., Any]

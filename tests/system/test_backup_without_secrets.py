@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from depalma.backup.directory import BackupDirectory
+from depalma.master.backup.directory import BackupDirectory
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 

@@ -19,13 +19,13 @@ import msgspec
 import pytest
 
 from depalma import Client, LocalCluster
-from depalma.blobs.store import blob_path
-from depalma.client import blobs
 from depalma.client.http.transport import JSON, Request
+from depalma.client.transfers import blobs
+from depalma.common.files.chunking import manifest_of
 from depalma.errors import Rejected
-from depalma.files.chunking import manifest_of
+from depalma.master.blobs.store import blob_path
 from depalma.model import Payload
-from depalma.model.manifests import Chunk
+from depalma.model.data.manifests import Chunk
 from tests.support.rejections import rejected
 from tests.system.calm import START_S, STEADY
 from tests.system.conftest import Ctl

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from depalma import Client, LocalCluster
-from depalma.client import blobs
 from depalma.client.http.transport import Request
+from depalma.client.transfers import blobs
 from depalma.model import Payload
 from tests.system.calm import START_S, STEADY
 

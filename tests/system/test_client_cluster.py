@@ -23,7 +23,7 @@ from depalma import (
     LocalCluster,
     Rejected,
 )
-from depalma.client.login import login_name
+from depalma.client.connecting.login import login_name
 from tests.support.rejections import rejected
 
 WaitUntil = Callable[..., Any]

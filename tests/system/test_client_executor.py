@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from depalma import Client, JobCancelled, JobFailed
-from depalma.client.executor import Executor
+from depalma.client.executors.executor import Executor
 
 WaitUntil = Callable[..., Any]
 

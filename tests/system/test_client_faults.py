@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from depalma import Client, DepalmaError, LocalCluster, NoLeader
-from depalma.client.job import JobHandle
+from depalma.client.jobs.handles import JobHandle
 
 Fresh = Callable[..., LocalCluster]
 WaitUntil = Callable[..., Any]

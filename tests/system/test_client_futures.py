@@ -25,7 +25,7 @@ def states(client: Client, job: int | None) -> list[str]:
 @pytest.fixture
 def bursts(monkeypatch: pytest.MonkeyPatch) -> None:
     """However slow this machine is."""
-    monkeypatch.setattr("depalma.client.single_calls.BURST_GAP_S", FOR_EVER)
+    monkeypatch.setattr("depalma.client.submission.single_calls.BURST_GAP_S", FOR_EVER)
 
 
 def test_queued_and_running_calls_are_cancelled_one_by_one(client: Client, wait_until: Any, value: Any) -> None:
@@ -117,7 +117,7 @@ def test_calls_of_a_burst_share_commits_and_are_there_for_who_looks(client: Clie
 async def test_the_async_client_has_bursts_too(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, is_gathered: bool
 ) -> None:
-    monkeypatch.setattr("depalma.client.single_calls.BATCH_CALLS", 20)
+    monkeypatch.setattr("depalma.client.submission.single_calls.BATCH_CALLS", 20)
     async with AsyncClient(cluster.masters, token_file=cluster.token_file) as client:
         pending = await client.submit(time.sleep, FOR_EVER)
         if is_gathered:

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from depalma import LocalCluster
-from depalma.local.directory import ProcessEntry
-from depalma.local.processes import identify
-from depalma.security.certificates import CertificateAuthority, load_certificates
+from depalma.common.security.certificates import CertificateAuthority, load_certificates
+from depalma.deploy.local.directory import ProcessEntry
+from depalma.deploy.local.processes import identify
 from tests.system.calm import STEADY
 
 WaitUntil = Callable[..., Any]

@@ -13,7 +13,8 @@ from typing import Any
 import pytest
 
 from depalma import Client, LocalCluster, Rejected
-from depalma.client import api_call, uploads
+from depalma.client import api_call
+from depalma.client.transfers import attachments as uploads
 from depalma.shipping.pickling import dumps
 from depalma.testing.clock import ManualClock
 from tests.system.calm import START_S, STEADY

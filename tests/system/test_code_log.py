@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 
 from depalma import Client, LocalCluster
-from depalma.files.archive import pack
+from depalma.common.files.archive import pack
 from depalma.model import HostView, TaskView
-from depalma.model.code_tree import CodeEntry, code_tree_at, tree_digest
+from depalma.model.software.code_tree import CodeEntry, code_tree_at, tree_digest
 
 Fresh = Callable[..., LocalCluster]
 WaitUntil = Callable[..., Any]

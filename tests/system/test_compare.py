@@ -14,7 +14,7 @@ import pytest
 
 import depalma
 from depalma import LocalCluster
-from depalma.client import ranking
+from depalma.client.jobs import ranking
 from tests.system.test_jobs_archived import ask, ctl
 from tests.system.tmux import Terminal
 

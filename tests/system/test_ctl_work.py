@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from depalma import Client, LocalCluster
-from depalma.ctl.commands.run import copy_until_final
+from depalma.ctl.commands.submission.run import copy_until_final
 from depalma.ctl.session import CliSession
 from tests.system.nonblocking_pipes import through_nonblocking_pipes
 

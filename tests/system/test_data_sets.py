@@ -14,11 +14,13 @@ from typing import Any
 import pytest
 
 from depalma import AsyncClient, Client, LocalCluster
-from depalma.client import api_call, blobs, data_sets, progress_bar, task_archives
+from depalma.client import api_call
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import Request, Response
+from depalma.client.output import progress_bar
+from depalma.client.transfers import blobs, data_sets, task_archives
 from depalma.errors import JobCancelled, JobFailed, Rejected
-from depalma.model.manifests import parse_numbers
+from depalma.model.data.manifests import parse_numbers
 from tests.support.directories import contents_of, write_files
 from tests.support.rejections import rejected
 from tests.system.calm import START_S, STEADY

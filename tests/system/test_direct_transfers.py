@@ -14,15 +14,18 @@ import msgspec
 import pytest
 
 from depalma import AsyncClient, Client, LocalCluster
-from depalma.client import api_call, blobs, chunk_transfers, result_download
+from depalma.client import api_call
 from depalma.client.http import pipeline
 from depalma.client.http.connections import HttpConnection
 from depalma.client.http.transport import Request
+from depalma.client.results import download as result_download
+from depalma.client.transfers import blobs
+from depalma.client.transfers import chunks as chunk_transfers
+from depalma.common.files.chunking import manifest_of
 from depalma.errors import Rejected
-from depalma.files.chunking import manifest_of
 from depalma.model import Payload
-from depalma.model.blob_protocol import Introduction
-from depalma.model.manifests import Bytes, Manifest, chunk_hash
+from depalma.model.data.manifests import Bytes, Manifest, chunk_hash
+from depalma.model.protocols.blobs import Introduction
 from tests.support.rejections import rejected
 from tests.system.calm import START_S, STEADY
 from tests.system.test_blob_faults import _restart_what_was_killed, files_of, flip_a_bit, upload  # noqa: F401

@@ -21,10 +21,10 @@ import pytest
 
 from chaos.waiting import TooLate
 from depalma import AsyncClient, Client, LocalCluster, Rejected
-from depalma.client.exec import ExecResult
 from depalma.client.http.connections import ConnectionPool
-from depalma.client.job import JobHandle
-from depalma.model.exec_protocol import WINDOW_BYTES, Data, from_task
+from depalma.client.jobs.handles import JobHandle
+from depalma.client.sessions.exec import ExecResult
+from depalma.model.protocols.exec_sessions import WINDOW_BYTES, Data, from_task
 from tests.system.calm import START_S, STEADY
 from tests.system.nonblocking_pipes import through_nonblocking_pipes
 

@@ -19,11 +19,11 @@ import pytest
 
 import depalma
 from depalma import Client, LocalCluster
-from depalma.client import blobs
 from depalma.client.routes import blobs as blob_routes
+from depalma.client.transfers import blobs
 from depalma.errors import DepalmaError, Rejected
 from depalma.model import FINAL_STATES
-from depalma.model.digests import is_chunked, is_digest
+from depalma.model.data.digests import is_chunked, is_digest
 from tests.support.directories import write_files
 from tests.support.rejections import rejected
 from tests.system.calm import START_S, STEADY

@@ -13,11 +13,12 @@ from pathlib import Path
 import pytest
 
 from depalma import AsyncClient, Client, Rejected
-from depalma.client import blobs, calls
 from depalma.client.hub import sending
+from depalma.client.jobs import calls
 from depalma.client.routes import plain
-from depalma.files.package_files import run_tool, uv_program
-from depalma.model.hub import repository_of
+from depalma.client.transfers import blobs
+from depalma.common.files.package_files import run_tool, uv_program
+from depalma.model.data.hub import repository_of
 from tests.support.directories import paths_below
 from tests.support.hub_server import TOKEN, Hub, running_hub
 from tests.support.separate_hosts import SeparateHosts, separate_hosts

@@ -23,7 +23,7 @@ import pytest
 
 from depalma import JobHandle
 from depalma.errors import Rejected
-from depalma.model.images import IMAGE_COMMAND
+from depalma.model.software.images import IMAGE_COMMAND
 from tests.support.images import Layout, member, missing_programs, run, run_with_crun
 from tests.support.seeds import SEED
 from tests.system.one_master import small_cluster  # noqa: F401

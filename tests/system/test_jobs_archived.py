@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from depalma import Client, LocalCluster, Rejected
-from depalma.model.accounting import grouped
+from depalma.model.api.accounting import grouped
 
 WaitUntil = Callable[..., Any]
 

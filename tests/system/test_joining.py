@@ -18,9 +18,9 @@ from cryptography.x509.oid import NameOID
 from depalma import Client, LocalCluster
 from depalma.client.http.connections import HttpConnection
 from depalma.client.http.transport import Request
-from depalma.joining import JoinString
-from depalma.security.certificates import HOSTS_FILE, HOSTS_KEY_FILE, CertificateAuthority, load_certificates
-from depalma.security.trust import Trust
+from depalma.common.joining import JoinString
+from depalma.common.security.certificates import HOSTS_FILE, HOSTS_KEY_FILE, CertificateAuthority, load_certificates
+from depalma.common.security.trust import Trust
 
 Ctl = Callable[..., subprocess.CompletedProcess[str]]
 

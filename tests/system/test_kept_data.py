@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 
 from depalma import LocalCluster
-from depalma.backup.directory import BackupDirectory
-from depalma.backup.manifest import Manifest
-from depalma.blobs.backup import MAGIC
+from depalma.master.backup.directory import BackupDirectory
+from depalma.master.backup.manifest import Manifest
+from depalma.master.blobs.backup import MAGIC
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.long]
 

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from depalma import Client, JobFailed, JobTimeout, LocalCluster
-from depalma.state.kept_workers import IDLE_S
+from depalma.master.state.kept_workers import IDLE_S
 from tests.system.conftest import START_S, STEADY
 
 

@@ -307,7 +307,7 @@ with DepalmaCluster(2) as cluster, distributed.Client(cluster):
 #: Prints each option that is neither refused, nor warned of, nor passed on to a job.
 EACH_OPTION = """
 
-from depalma.client import specs
+from depalma.client.submission import specs
 from depalma.client.options import FunctionOptions
 from depalma.integrations import dask
 

@@ -16,7 +16,7 @@ import pytest
 
 from depalma import Client, LocalCluster
 from depalma.model import ProcessView
-from depalma.model.views import Processes
+from depalma.model.api.views import Processes
 from tests.system.calm import START_S, STEADY
 
 WaitUntil = Callable[..., Any]

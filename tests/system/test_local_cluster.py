@@ -18,7 +18,7 @@ import psutil
 import pytest
 
 from depalma import DepalmaError, LocalCluster
-from depalma.local import processes
+from depalma.deploy.local import processes
 
 WaitUntil = Callable[..., Any]
 

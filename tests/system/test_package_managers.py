@@ -15,7 +15,7 @@ import tomli_w
 
 from depalma import Client, LocalCluster
 from depalma.client.project.request import ProjectError
-from depalma.files.package_files import run_tool, this_platform
+from depalma.common.files.package_files import run_tool, this_platform
 from tests.support.user_projects import (
     PASSWORD,
     PYTHON,

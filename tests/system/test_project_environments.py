@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from depalma import Client, HostMismatch, JobFailed, JobHandle, LocalCluster
-from depalma.files.package_files import run_tool, uv_program
+from depalma.common.files.package_files import run_tool, uv_program
 from tests.support.package_server import PackageServer, project_with, serving
 from tests.support.pythons import other_python
 

@@ -15,11 +15,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from depalma import Client
-from depalma.client.images import ImageSender
+from depalma.client.project.images import ImageSender
 from depalma.client.project.request import ProjectRequest
 from depalma.client.routes import plain
-from depalma.images.errors import ImageError, Throttled, TransferFailed
-from depalma.images.registry import Registry
+from depalma.common.images.errors import ImageError, Throttled, TransferFailed
+from depalma.common.images.registry import Registry
 from tests.support.images import LOGIN, Layout, member, missing_programs, running_registry, tar_of
 from tests.support.registry_gateway import HOST, PROXY_LOGIN, running_gateway, running_proxy
 from tests.system.calm import CALM, START_S
@@ -108,7 +108,7 @@ def name(push):
 @pytest.fixture
 def send(client, monkeypatch):
     """Prepares an image as a submission does that comes some minutes after the last one."""
-    monkeypatch.setattr("depalma.client.images._RECHECK_S", 0)
+    monkeypatch.setattr("depalma.client.project.images._RECHECK_S", 0)
     return lambda name: ImageSender("lab", client._run, print).send(ProjectRequest(image=name))
 
 

@@ -16,11 +16,12 @@ from typing import Any
 import pytest
 import yaml
 
-from depalma import Client, LocalCluster, config
+from depalma import Client, LocalCluster
 from depalma.agent.blobs.blob_cache import BlobCache
-from depalma.backup.master_directories import Additions, restore
-from depalma.model.checkpoints import HOLD_S
-from depalma.state.cluster_state import ClusterState
+from depalma.common import config
+from depalma.master.backup.master_directories import Additions, restore
+from depalma.master.state.cluster_state import ClusterState
+from depalma.model.data.checkpoints import HOLD_S
 
 pytestmark = pytest.mark.timeout(240)
 

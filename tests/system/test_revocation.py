@@ -21,14 +21,14 @@ import pytest
 from depalma import AsyncClient, Client, Rejected
 from depalma.client.http.connections import HttpConnection
 from depalma.client.http.transport import Request
-from depalma.config import ClusterConfig, HostConfig, Settings
+from depalma.common.config import ClusterConfig, HostConfig, Settings
+from depalma.common.security import preissued_certificates, secret_files
+from depalma.common.security.certificates import CertificateAuthority, load_certificates
+from depalma.common.security.tokens import master_token
+from depalma.common.security.trust import Trust
 from depalma.deploy import rotation, secret_upkeep
+from depalma.deploy.local.directory import new_master
 from depalma.errors import ConfigError, DepalmaError
-from depalma.local.directory import new_master
-from depalma.security import preissued_certificates, secret_files
-from depalma.security.certificates import CertificateAuthority, load_certificates
-from depalma.security.tokens import master_token
-from depalma.security.trust import Trust
 
 WaitUntil = Callable[..., Any]
 BLOB = f"/v1/blobs/{'0' * 64}"

@@ -13,7 +13,7 @@ import pytest
 
 from depalma import Client
 from depalma.agent.monitor.process_tree import MARKER
-from depalma.client import specs
+from depalma.client.submission import specs
 from tests.support.gpus import Device, Nvml
 from tests.support.images import Layout, missing_programs
 from tests.system.calm import CALM, START_S

@@ -19,11 +19,11 @@ import pytest
 
 from chaos.network import HUB
 from depalma import AsyncClient, Client, DepalmaError, Rejected
-from depalma.client.exec_session import Source, converse
-from depalma.model.exec_protocol import End
-from depalma.model.stream_protocol import STREAMS_PER_HOST
-from depalma.model.views import ExecGranted
-from depalma.streams.stream import HEARTBEAT_S
+from depalma.client.sessions.exec_session import Source, converse
+from depalma.common.streams.stream import HEARTBEAT_S
+from depalma.model.api.views import ExecGranted
+from depalma.model.protocols.exec_sessions import End
+from depalma.model.protocols.streams import STREAMS_PER_HOST
 from tests.support.separate_hosts import SeparateHosts, separate_hosts
 
 WaitUntil = Callable[..., Any]

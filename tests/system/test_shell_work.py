@@ -18,11 +18,11 @@ from click.testing import CliRunner, Result
 from msgspec.structs import replace
 
 from depalma import Client, JobHandle, LocalCluster, Rejected
-from depalma.client import submit_directory
-from depalma.client.specs import PreparedJob
+from depalma.client.submission import submit_directory
+from depalma.client.submission.specs import PreparedJob
 from depalma.ctl.main import cli
 from depalma.model import JobSpec
-from depalma.model.job_paths import SubmitDirectory
+from depalma.model.data.job_paths import SubmitDirectory
 from tests.system.calm import START_S, STEADY
 
 Call = Callable[..., Result]

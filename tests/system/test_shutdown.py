@@ -11,8 +11,8 @@ import psutil
 import pytest
 
 from depalma import Client, DepalmaError, LocalCluster
-from depalma.client import blobs
-from depalma.client.job import JobHandle
+from depalma.client.jobs.handles import JobHandle
+from depalma.client.transfers import blobs
 from tests.system.calm import START_S, STEADY
 from tests.system.test_blob_faults import FOR_HOSTS, MIB, files_of, is_downloaded, submit_checksum
 

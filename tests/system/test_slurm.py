@@ -15,7 +15,7 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
-from depalma.client.login import login_name
+from depalma.client.connecting.login import login_name
 from depalma.ctl.main import cli
 from depalma.ctl.slurm import task_ids
 from tests.system.calm import START_S, STEADY

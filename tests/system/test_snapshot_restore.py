@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from depalma.local.directory import free_ports
+from depalma.deploy.local.directory import free_ports
 
 
 def ctl(*words: str) -> str:

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from depalma import Client, LocalCluster
-from depalma.client import blobs
+from depalma.client.transfers import blobs
 from depalma.errors import Rejected
 from tests.system.conftest import Ctl
 from tests.system.one_master import cluster_of_two_hosts  # noqa: F401

@@ -19,10 +19,10 @@ import pytest
 from click.testing import CliRunner, Result
 
 from depalma import Client, DepalmaError, LocalCluster, Rejected
-from depalma.audit.files import AuditFiles
 from depalma.client.http.transport import Request
 from depalma.ctl.main import cli
-from depalma.state.audit import AuditEntry
+from depalma.master.audit.files import AuditFiles
+from depalma.master.state.audit import AuditEntry
 from tests.support.rejections import rejected
 from tests.system.calm import START_S, STEADY
 

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from depalma import JobHandle, LocalCluster
-from depalma.model.images import IMAGE_COMMAND
+from depalma.model.software.images import IMAGE_COMMAND
 from tests.support.gpus import Device, Nvml
 from tests.support.images import Layout, Member, member, missing_programs, run, symlink, tar_of
 from tests.support.package_server import serving

@@ -16,8 +16,8 @@ import pytest
 from click.testing import CliRunner
 
 from depalma import Client, LocalCluster
+from depalma.common.security.trust import Trust
 from depalma.ctl.main import cli
-from depalma.security.trust import Trust
 from tests.system.calm import CALM, START_S
 from tests.watching import watching
 

@@ -13,7 +13,7 @@ import pytest
 
 from depalma import Client, LocalCluster, Rejected
 from depalma.client.routes import jobs
-from depalma.ctl.commands.wait import print_endings
+from depalma.ctl.commands.watching.wait import print_endings
 from depalma.ctl.session import CliSession
 from tests.system.one_master import small_cluster
 

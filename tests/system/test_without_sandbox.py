@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from depalma import Client, LocalCluster
-from depalma.local import directory as local_directory
+from depalma.deploy.local import directory as local_directory
 
 #: `unshare` and `landlock_create_ruleset`
 _CALLS = {"x86_64": (272, 444), "aarch64": (97, 444)}

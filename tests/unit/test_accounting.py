@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from depalma.model.accounting import HostUse, JobUse, grouped
+from depalma.model.api.accounting import HostUse, JobUse, grouped
 
 
 def row(job: int, **changes: object) -> JobUse:

@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
+from depalma.common.files.archive import MODULE_MEMBER, Limits, pack, unpack
 from depalma.errors import ArchiveError
-from depalma.files.archive import MODULE_MEMBER, Limits, pack, unpack
 
 
 @pytest.fixture

@@ -11,9 +11,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from depalma.audit.files import BLOCK_VERSIONS, AuditFiles
-from depalma.audit.log import FILES_PATH, AuditArchive, AuditQuery
-from depalma.state.audit import AuditEntry
+from depalma.master.audit.files import BLOCK_VERSIONS, AuditFiles
+from depalma.master.audit.log import FILES_PATH, AuditArchive, AuditQuery
+from depalma.master.state.audit import AuditEntry
 
 NOW = time.time()
 
@@ -31,7 +31,7 @@ class Masters(dict[str, AuditArchive]):
 
 @pytest.fixture(autouse=True)
 def small_disks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("depalma.audit.files.BALLAST_BYTES", 0)
+    monkeypatch.setattr("depalma.master.audit.files.BALLAST_BYTES", 0)
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import islice
 
-from depalma.back_off import pauses
+from depalma.common.back_off import pauses
 
 
 def test_pauses_grow_up_to_the_longest_and_stay_there() -> None:

@@ -3,8 +3,8 @@
 import pytest
 
 from depalma.agent.progress.record import AttemptRecord
-from depalma.model.progress import RecordedAttempt, lines_of
-from depalma.state.steps import at_once
+from depalma.master.state.steps import at_once
+from depalma.model.output.progress import RecordedAttempt, lines_of
 
 HOUR_S = 3600
 

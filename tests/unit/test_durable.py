@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from depalma.files.durable import replace_file
+from depalma.common.files.durable import replace_file
 
 
 @pytest.mark.parametrize("mode", [0o600, 0o644, 0o700])

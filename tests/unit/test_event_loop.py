@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from depalma.event_loop import IDLE_PERIOD_S, sleep_aligned
-from depalma.leader.timers import keep_time
+from depalma.common.event_loop import IDLE_PERIOD_S, sleep_aligned
+from depalma.master.leader.timers import keep_time
 from depalma.testing.clock import ManualClock, Timeline
 from tests.support.sim_loop import SimLoop
 

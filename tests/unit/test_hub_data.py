@@ -13,12 +13,12 @@ from msgspec.structs import replace
 
 from depalma.agent.hub import cache as hub_cache
 from depalma.client.hub.sending import NotOnHub, Revision, part_of
-from depalma.files import hub_listing
-from depalma.files.hub_listing import ListedFile
-from depalma.model.hub import HubPin, readings_of, repository_of
+from depalma.common.files import hub_listing
+from depalma.common.files.hub_listing import ListedFile
+from depalma.master.state.handlers.validation import name_problem, spec_problem
+from depalma.model.data.hub import HubPin, readings_of, repository_of
+from depalma.model.data.path_claims import HUB_CACHE
 from depalma.model.jobs import DataVersion, JobSpec, Payload
-from depalma.model.path_claims import HUB_CACHE
-from depalma.state.handlers.validation import name_problem, spec_problem
 
 PIN = HubPin("a" * 40, "b" * 64)
 PINNED = DataVersion("hf://org/name", tree=Payload(digest="c" * 64), hub=PIN)

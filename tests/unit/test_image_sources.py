@@ -18,13 +18,13 @@ import pytest
 import trustme
 
 from depalma.client.project.request import request_of
-from depalma.images.archives import open_archive
-from depalma.images.errors import ImageError
-from depalma.images.logins import Login, find_login
-from depalma.images.manifests import digest_of
-from depalma.images.references import parse_reference
-from depalma.images.registry import DocumentCache, Registry
-from depalma.model.images import MAX_LAYER_BYTES, Layer
+from depalma.common.images.archives import open_archive
+from depalma.common.images.errors import ImageError
+from depalma.common.images.logins import Login, find_login
+from depalma.common.images.manifests import digest_of
+from depalma.common.images.references import parse_reference
+from depalma.common.images.registry import DocumentCache, Registry
+from depalma.model.software.images import MAX_LAYER_BYTES, Layer
 from tests.support.images import member, tar_of
 
 
@@ -263,7 +263,7 @@ def test_an_identity_token_is_exchanged(hub, tmp_path):
 
 
 def test_cached_documents_are_verified_bounded_and_of_one_repository(tmp_path, monkeypatch):
-    monkeypatch.setattr("depalma.images.registry._MAX_BYTES", 2)
+    monkeypatch.setattr("depalma.common.images.registry._MAX_BYTES", 2)
     cache, debian = DocumentCache(tmp_path / "cache"), parse_reference("debian")
     for document in (b"1", b"2"):
         cache.put(debian, document)
@@ -292,7 +292,7 @@ def test_what_is_too_large_or_altered_is_refused(hub):
 
 def test_tokens_that_expire_do_not_keep_a_user_waiting_for_a_registry_that_is_down(hub, monkeypatch):
     pauses, statuses = [], cycle([401, 503, 503])
-    monkeypatch.setattr("depalma.files.http_downloads.sleep", pauses.append)
+    monkeypatch.setattr("depalma.common.files.http_downloads.sleep", pauses.append)
 
     def answer(handler):
         challenge = "WWW-Authenticate", f'Bearer realm="{hub.url}/token"'

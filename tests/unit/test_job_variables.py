@@ -10,11 +10,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from depalma.master.state.handlers.validation import spec_problem
+from depalma.master.state.kept_workers import pool_of
 from depalma.model import JobSpec
-from depalma.model.job_paths import HostCwd, OutsideImage, SlurmScript, SubmitDirectory
+from depalma.model.data.job_paths import HostCwd, OutsideImage, SlurmScript, SubmitDirectory
 from depalma.model.jobs import Parent
-from depalma.state.handlers.validation import spec_problem
-from depalma.state.kept_workers import pool_of
 from depalma.upgrades.job_variables import archived_with_fields, with_fields
 
 COMMAND = JobSpec(kind="command", argv=("true",), cwd="/lab")

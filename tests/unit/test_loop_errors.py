@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from depalma.loop_errors import error_in
+from depalma.common.loop_errors import error_in
 
 
 def test_an_exception_is_an_error_and_a_remark_is_none():

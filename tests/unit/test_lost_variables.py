@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from depalma.backup.secrets_removal import without_variables
-from depalma.backup.snapshot_inspection import load
 from depalma.consensus import recovery
 from depalma.consensus.snapshot_format import Header
+from depalma.master.backup.secrets_removal import without_variables
+from depalma.master.backup.snapshot_inspection import load
+from depalma.master.state import commands as c
+from depalma.master.state.handlers.validation import spec_problem
+from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import JobSpec
-from depalma.state import commands as c
-from depalma.state.handlers.validation import spec_problem
-from depalma.state.machine import ClusterStateMachine
 
 ENV = {f"KEY{n}": "hunter2" for n in range(5)}
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.backup.master_replacement import plan
-from depalma.config import ClusterConfig, MasterConfig
+from depalma.common.config import ClusterConfig, MasterConfig
 from depalma.errors import Rejected
+from depalma.master.backup.master_replacement import plan
 from depalma.model import MasterView
 
 _FIGURES = {"term": 1, "commit_index": 1, "applied_index": 1, "state_hash": "", "last_contact_s": 0, "version": ""}

@@ -1,6 +1,6 @@
 """Which warnings of tasks reach the logger of a Python program."""
 
-from depalma.client.notices import Notices
+from depalma.client.output.notices import Notices
 
 
 def test_warnings_that_differ_only_in_numbers_leave_room_for_another(caplog):

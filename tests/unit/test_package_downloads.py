@@ -19,9 +19,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from depalma.client.project.credentials import Credentials, with_login
-from depalma.files import http_downloads
-from depalma.files.package_downloads import download
-from depalma.files.package_files import Unreachable, package_file
+from depalma.common.files import http_downloads
+from depalma.common.files.package_downloads import download
+from depalma.common.files.package_files import Unreachable, package_file
 
 CONTENTS = random.Random(1).randbytes(3000)
 WHOLE = 200, {}, CONTENTS

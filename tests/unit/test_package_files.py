@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from depalma.files.package_downloads import download, is_reachable
-from depalma.files.package_files import PackageProblem, Unreachable, files_of
-from depalma.model.environments import Platform
+from depalma.common.files.package_downloads import download, is_reachable
+from depalma.common.files.package_files import PackageProblem, Unreachable, files_of
+from depalma.model.software.environments import Platform
 from tests.support.package_server import lock_of, serving
 
 DEBIAN = Platform("x86_64", "glibc 2.36")

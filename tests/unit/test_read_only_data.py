@@ -2,7 +2,7 @@
 
 import pytest
 
-from depalma.model.error_advice import read_only_advice
+from depalma.model.output.error_advice import read_only_advice
 
 
 @pytest.mark.parametrize(

@@ -11,15 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from depalma import config
-from depalma.client import context_file, contexts
-from depalma.client.graphs import GraphFile, specs_of
+from depalma.client.connecting import context_file, contexts
 from depalma.client.methods.cluster import packed_code
+from depalma.client.submission.graphs import GraphFile, specs_of
+from depalma.common import config
+from depalma.common.files import archive, task_files, yaml_files
+from depalma.common.joining import JoinString
 from depalma.ctl.spec.script import Script
 from depalma.errors import ConfigError
-from depalma.files import archive, task_files, yaml_files
-from depalma.joining import JoinString
-from depalma.model import saved_text
+from depalma.model.text import saved_text
 from tests.support.directories import output_members
 from tests.unit.ctl.test_ctl_script import lab
 

@@ -16,11 +16,11 @@ from pathlib import Path
 import pytest
 
 from depalma.agent.blobs.blob_cache import BlobCache
-from depalma.blob_files.chunked_files import ChunkedFiles, manifest_path
-from depalma.blobs.store import BlobStore
+from depalma.common.blob_files.chunked_files import ChunkedFiles, manifest_path
 from depalma.consensus.disk import FileDisk
 from depalma.consensus.journal import Journal
-from depalma.model.manifests import Manifest, chunk_hash
+from depalma.master.blobs.store import BlobStore
+from depalma.model.data.manifests import Manifest, chunk_hash
 
 DATA = b"acknowledged data"
 MANIFEST = Manifest.of([(chunk_hash(DATA), len(DATA))])

@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from depalma.client.task_archives import pack_inputs
+from depalma.client.transfers.task_archives import pack_inputs
+from depalma.common.files import archive, task_files
+from depalma.common.files.chunking import manifest_of
 from depalma.errors import ArchiveError
-from depalma.files import archive, task_files
-from depalma.files.chunking import manifest_of
 from tests.support import random_directories
 from tests.support.directories import output_members, write_files
 from tests.support.random_directories import MIB, describe

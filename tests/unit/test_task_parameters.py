@@ -8,7 +8,7 @@ import shlex
 import pytest
 
 from depalma.model import JobSpec
-from depalma.model.task_parameters import named_argument
+from depalma.model.submission.task_parameters import named_argument
 from tests.support.maps import map_task, parameters_of
 from tests.support.seeds import SEED
 

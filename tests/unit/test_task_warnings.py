@@ -2,7 +2,7 @@
 
 import pytest
 
-from depalma.model.task_warnings import WarnedTask, most_varied
+from depalma.model.output.task_warnings import WarnedTask, most_varied
 
 
 @pytest.mark.parametrize(

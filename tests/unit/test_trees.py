@@ -17,12 +17,12 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from depalma.common.files import tree_packing
+from depalma.common.files.tree_packing import BaseIsGone, TreePacker, scan
+from depalma.common.files.tree_unpacking import UnpackedTree
+from depalma.common.files.trees import LARGE_BYTES, MAX_LAYERS, Contents, Entry, Kind, Tree, fingerprint_of
 from depalma.errors import ArchiveError
-from depalma.files import tree_packing
-from depalma.files.tree_packing import BaseIsGone, TreePacker, scan
-from depalma.files.tree_unpacking import UnpackedTree
-from depalma.files.trees import LARGE_BYTES, MAX_LAYERS, Contents, Entry, Kind, Tree, fingerprint_of
-from depalma.model.manifests import Manifest, chunk_hash
+from depalma.model.data.manifests import Manifest, chunk_hash
 from tests.support import random_directories
 from tests.support.directories import contents_of, write_files
 from tests.support.random_directories import describe

@@ -7,7 +7,7 @@ import hashlib
 import re
 from pathlib import Path
 
-STATIC = Path(__file__).parents[2] / "depalma" / "web" / "static"
+STATIC = Path(__file__).parents[2] / "depalma/master/web/static"
 
 
 def test_each_library_is_listed_with_its_digest() -> None:

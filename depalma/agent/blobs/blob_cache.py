@@ -22,13 +22,13 @@ from typing import NamedTuple
 
 from depalma.agent.blobs.note_files import NoteFiles
 from depalma.agent.monitor.clock import boot_id
-from depalma.blob_files.chunked_files import RESUMABLE_IF_FULL_S, ChunkedFiles, Reuse, budget_of, manifest_path
-from depalma.blob_files.errors import NoRoom, UnknownBlob
-from depalma.blob_files.read_leases import ReadLeases
-from depalma.files.durable import sync_to_disk
-from depalma.model.blob_protocol import Holding
-from depalma.model.digests import is_chunked, is_digest
-from depalma.model.manifests import Manifest
+from depalma.common.blob_files.chunked_files import RESUMABLE_IF_FULL_S, ChunkedFiles, Reuse, budget_of, manifest_path
+from depalma.common.blob_files.errors import NoRoom, UnknownBlob
+from depalma.common.blob_files.read_leases import ReadLeases
+from depalma.common.files.durable import sync_to_disk
+from depalma.model.data.digests import is_chunked, is_digest
+from depalma.model.data.manifests import Manifest
+from depalma.model.protocols.blobs import Holding
 
 #: Plain blobs are limited by their number, because they are too small to ever reach the budget.
 MOST_CACHED = 1_000

@@ -15,14 +15,14 @@ from depalma.agent.blobs import note_orders
 from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable
 from depalma.agent.blobs.job_packer import JobPacker
 from depalma.agent.leftovers.user_files import UserFiles
-from depalma.back_off import pauses
-from depalma.blob_files.chunked_files import RESUMABLE_S
-from depalma.blob_files.errors import BadBlob, UnknownBlob, Unreachable
-from depalma.blob_files.shared_tasks import SharedTasks
-from depalma.model import blob_protocol as protocol
-from depalma.model.blob_protocol import Reply
-from depalma.model.manifests import Manifest
-from depalma.security.trust import Trust, verifying
+from depalma.common.back_off import pauses
+from depalma.common.blob_files.chunked_files import RESUMABLE_S
+from depalma.common.blob_files.errors import BadBlob, UnknownBlob, Unreachable
+from depalma.common.blob_files.shared_tasks import SharedTasks
+from depalma.common.security.trust import Trust, verifying
+from depalma.model.data.manifests import Manifest
+from depalma.model.protocols import blobs as protocol
+from depalma.model.protocols.blobs import Reply
 
 log = logging.getLogger(__name__)
 

@@ -22,18 +22,18 @@ from depalma.agent.blobs.blob_cache import BlobCache, Cost, Derived
 from depalma.agent.blobs.chain_fetch import ChainFetch
 from depalma.agent.blobs.peers import Peers
 from depalma.agent.blobs.plain_blobs import NOT_ADMITTED, BlobUnavailable, PlainBlobs
-from depalma.back_off import pauses
-from depalma.blob_files.chunked_files import Reuse, read_manifest
-from depalma.blob_files.errors import BadBlob, NoRoom, StoreFull, UnknownBlob, Unreachable
-from depalma.blob_files.pulling import REQUESTS_AT_ONCE, Holder, HttpBlobs
-from depalma.blob_files.shared_tasks import SharedTasks
-from depalma.files.chunking import cut
+from depalma.common.back_off import pauses
+from depalma.common.blob_files.chunked_files import Reuse, read_manifest
+from depalma.common.blob_files.errors import BadBlob, NoRoom, StoreFull, UnknownBlob, Unreachable
+from depalma.common.blob_files.pulling import REQUESTS_AT_ONCE, Holder, HttpBlobs
+from depalma.common.blob_files.shared_tasks import SharedTasks
+from depalma.common.files.chunking import cut
+from depalma.common.security.pinned import context_trusting
+from depalma.common.security.trust import Trust, verifying
 from depalma.model import Payload
-from depalma.model.blob_protocol import Holders, Introduction, UploadState
-from depalma.model.digests import is_chunked, is_digest
-from depalma.model.manifests import CHUNKED_FROM_BYTES, Bytes, Manifest, chunk_hash
-from depalma.security.pinned import context_trusting
-from depalma.security.trust import Trust, verifying
+from depalma.model.data.digests import is_chunked, is_digest
+from depalma.model.data.manifests import CHUNKED_FROM_BYTES, Bytes, Manifest, chunk_hash
+from depalma.model.protocols.blobs import Holders, Introduction, UploadState
 
 __all__ = ["BlobLost", "BlobTransfer", "BlobUnavailable", "NoRoomYet"]
 

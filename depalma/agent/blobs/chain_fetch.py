@@ -13,10 +13,10 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from itertools import islice
 from typing import Any, TypeVar
 
-from depalma.blob_files.chunked_files import ChunkedFiles
-from depalma.blob_files.errors import BadBlob, NoRoom, UnknownBlob
-from depalma.blob_files.pulling import REQUESTS_AT_ONCE, Holder, first_manifest
-from depalma.model.manifests import BATCH_BYTES, CHUNKED_FROM_BYTES, Manifest
+from depalma.common.blob_files.chunked_files import ChunkedFiles
+from depalma.common.blob_files.errors import BadBlob, NoRoom, UnknownBlob
+from depalma.common.blob_files.pulling import REQUESTS_AT_ONCE, Holder, first_manifest
+from depalma.model.data.manifests import BATCH_BYTES, CHUNKED_FROM_BYTES, Manifest
 
 T = TypeVar("T")
 

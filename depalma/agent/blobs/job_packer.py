@@ -19,10 +19,11 @@ from depalma.agent.blobs.trees import FETCH_FOR_S
 from depalma.agent.directory import scratch_walk
 from depalma.agent.directory.agent_directory import remove_recursively
 from depalma.agent.leftovers import leftover_files
+from depalma.common.files import merging, task_files, walker
+from depalma.common.files.tree_packing import TreePacker
 from depalma.errors import DepalmaError
-from depalma.files import merging, task_files, walker
-from depalma.files.tree_packing import TreePacker
-from depalma.model.blob_protocol import (
+from depalma.model.data.manifests import Manifest
+from depalma.model.protocols.blobs import (
     FILES_GONE,
     NOT_PACKED,
     PACKED_FOR_S,
@@ -33,7 +34,6 @@ from depalma.model.blob_protocol import (
     Reply,
     UploadPacked,
 )
-from depalma.model.manifests import Manifest
 
 _Order = PackLeftFiles | PackDataSet | UploadPacked
 _REPLY_WITHIN_S = 2.0

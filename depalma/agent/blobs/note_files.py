@@ -13,10 +13,10 @@ from pathlib import Path
 
 import msgspec
 
-from depalma.blob_files.chunked_files import manifest_path
-from depalma.files.durable import replace_file, sync_to_disk
-from depalma.model.checkpoints import CommitNote, highest_of_each_task
-from depalma.model.digests import is_chunked
+from depalma.common.blob_files.chunked_files import manifest_path
+from depalma.common.files.durable import replace_file, sync_to_disk
+from depalma.model.data.checkpoints import CommitNote, highest_of_each_task
+from depalma.model.data.digests import is_chunked
 
 log = logging.getLogger(__name__)
 

@@ -7,9 +7,9 @@ import hashlib
 import time
 
 from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable
-from depalma.blob_files.file_ages import written_before
-from depalma.model.blob_protocol import ListCommits, NoteCommit, Reply, UploadCommit
-from depalma.model.digests import is_chunked, is_digest
+from depalma.common.blob_files.file_ages import written_before
+from depalma.model.data.digests import is_chunked, is_digest
+from depalma.model.protocols.blobs import ListCommits, NoteCommit, Reply, UploadCommit
 
 _TRANSFER_FOR_S = 2.0
 

@@ -22,12 +22,12 @@ from yarl import URL
 
 from depalma.agent.blobs.right_of_way import RightOfWay
 from depalma.agent.blobs.tickets import Tickets
-from depalma.blob_files.chunked_files import ChunkedFiles
-from depalma.blob_files.errors import BadBlob, UnknownBlob
-from depalma.blob_files.pulling import HttpBlobs
-from depalma.model.blob_protocol import INTERRUPTED, Peer
-from depalma.model.manifests import BATCH_BYTES, parse_numbers
-from depalma.security.certificates import peer_identity
+from depalma.common.blob_files.chunked_files import ChunkedFiles
+from depalma.common.blob_files.errors import BadBlob, UnknownBlob
+from depalma.common.blob_files.pulling import HttpBlobs
+from depalma.common.security.certificates import peer_identity
+from depalma.model.data.manifests import BATCH_BYTES, parse_numbers
+from depalma.model.protocols.blobs import INTERRUPTED, Peer
 
 if TYPE_CHECKING:
     from aiohttp import web
@@ -80,10 +80,10 @@ class Peers:
     async def _start_listening(self, address: str) -> int:
         """Starts the HTTPS server for blobs on a free port of `address`, and returns that port."""
         # Most agents never need the server. Its import would keep the event loop from tasks for a tenth of a second.
-        await asyncio.to_thread(import_module, "depalma.http_server")
+        await asyncio.to_thread(import_module, "depalma.common.http_server")
         from aiohttp import web
 
-        from depalma.http_server import HttpServerConnections, abort
+        from depalma.common.http_server import HttpServerConnections, abort
 
         server = web.Server(
             self._serve,
@@ -132,7 +132,7 @@ class Peers:
         """Answers a request for a manifest or for chunks, or stores chunks, if the leader has authorised it."""
         from aiohttp import web
 
-        from depalma.blob_files.sending import send_bytes
+        from depalma.common.blob_files.sending import send_bytes
 
         # Clients use the same paths as at a master. Hosts leave out the prefix.
         digest, _, part = request.path.removeprefix("/v1/blobs").removeprefix("/").partition("/")

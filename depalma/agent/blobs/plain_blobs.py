@@ -14,9 +14,9 @@ from pathlib import Path
 import aiohttp
 
 from depalma.agent.directory.disk_space import DISK_ERRORS
-from depalma.back_off import pauses
+from depalma.common.back_off import pauses
+from depalma.common.security.trust import Trust, verifying
 from depalma.errors import DepalmaError
-from depalma.security.trust import Trust, verifying
 
 log = logging.getLogger(__name__)
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from dataclasses import dataclass, field
 
-from depalma.blob_files.chunked_files import RESUMABLE_S
-from depalma.model.blob_protocol import TICKET_S, Admit
+from depalma.common.blob_files.chunked_files import RESUMABLE_S
+from depalma.model.protocols.blobs import TICKET_S, Admit
 
 
 @dataclass

@@ -40,14 +40,14 @@ from depalma.agent.blobs.blob_cache import Derived
 from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.directory.agent_directory import remove_recursively
 from depalma.agent.monitor.clock import boot_id
-from depalma.blob_files.shared_tasks import SharedTasks
+from depalma.common.blob_files.shared_tasks import SharedTasks
+from depalma.common.files.tree_unpacking import UnpackedTree
+from depalma.common.files.trees import Entry
+from depalma.common.files.walker import walk
 from depalma.errors import ArchiveError
-from depalma.files.tree_unpacking import UnpackedTree
-from depalma.files.trees import Entry
-from depalma.files.walker import walk
 from depalma.model import AttemptRef
-from depalma.model.digests import BadBlob, is_chunked
-from depalma.model.manifests import Chunk, Manifest, chunk_hash
+from depalma.model.data.digests import BadBlob, is_chunked
+from depalma.model.data.manifests import Chunk, Manifest, chunk_hash
 
 log = logging.getLogger(__name__)
 

@@ -27,11 +27,11 @@ from depalma.agent.runner import Runner
 from depalma.agent.sampler import Sampler
 from depalma.agent.scratch.checkpoint_directory import CheckpointDirectory, Listing, NotReady, Survey
 from depalma.agent.scratch.staging import StagingDirectory, name_of
+from depalma.common.files.globs import matches
 from depalma.errors import ArchiveError, CheckpointFailed
-from depalma.files.globs import matches
 from depalma.model import AttemptRef
-from depalma.model.checkpoints import COMMIT, EXIT, INTERVAL, SIGNAL, Checkpoint, CommitWarning, RankFiles
-from depalma.model.protocol import AskRankFiles, RankFilesAnswer
+from depalma.model.data.checkpoints import COMMIT, EXIT, INTERVAL, SIGNAL, Checkpoint, CommitWarning, RankFiles
+from depalma.model.protocols.agents import AskRankFiles, RankFilesAnswer
 
 #: The topic of the warning.
 _NOT_COMMITTED = "checkpoint"

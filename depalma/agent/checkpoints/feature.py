@@ -7,7 +7,7 @@ import sysconfig
 from depalma.agent.launch.feature import Feature
 from depalma.agent.launch.plan import LaunchPlan
 from depalma.agent.launch.variables import Source
-from depalma.model.in_task import CHECKPOINT_VARIABLE
+from depalma.model.attempts.in_task import CHECKPOINT_VARIABLE
 
 _AGENT_PROGRAMS = sysconfig.get_path("scripts")
 

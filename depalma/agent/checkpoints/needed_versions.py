@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 
 from depalma.agent.blobs.note_files import NoteFiles
 from depalma.agent.core.agent_core import AgentCore
-from depalma.model.checkpoints import highest_of_each_task
+from depalma.model.data.checkpoints import highest_of_each_task
 
 _AFTER_OUTAGE_S = 600.0
 

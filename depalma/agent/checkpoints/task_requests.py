@@ -12,8 +12,8 @@ from depalma.agent.checkpoints.committer import Committer
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.task_access import TaskAccessServer, peer_pid
-from depalma.model.checkpoints import AgentAnswer, CommitRequest, EndingRequest, TaskRequest, WarningRequest
-from depalma.model.in_task import SOCKET_SUFFIX
+from depalma.model.attempts.in_task import SOCKET_SUFFIX
+from depalma.model.data.checkpoints import AgentAnswer, CommitRequest, EndingRequest, TaskRequest, WarningRequest
 
 _REQUEST_S, _REQUEST_BYTES = 5.0, 1024
 _decoder: msgspec.json.Decoder[TaskRequest] = msgspec.json.Decoder(TaskRequest)

@@ -17,8 +17,8 @@ from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import AWAITS_ROOM, LocalAttempt, WarnUser
 from depalma.errors import CheckpointFailed
 from depalma.model import AttemptRef
-from depalma.model.checkpoints import MAX_PENDING, Checkpoint, CommitWarning
-from depalma.model.protocol import CheckpointAnswer, CheckpointStored, FromAgent
+from depalma.model.data.checkpoints import MAX_PENDING, Checkpoint, CommitWarning
+from depalma.model.protocols.agents import CheckpointAnswer, CheckpointStored, FromAgent
 
 #: The pause before an upload, or a question to the leader, is repeated.
 _AGAIN_S = 1.0

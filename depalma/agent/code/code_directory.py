@@ -23,8 +23,8 @@ import msgspec
 
 from depalma.agent.directory.agent_directory import remove_recursively
 from depalma.agent.monitor.clock import boot_id
-from depalma.files.archive import MODULE_MEMBER, unpack
-from depalma.model.code_tree import CodeEntry, code_tree_at, tree_digest, tree_digests
+from depalma.common.files.archive import MODULE_MEMBER, unpack
+from depalma.model.software.code_tree import CodeEntry, code_tree_at, tree_digest, tree_digests
 
 #: Path below the archive's directory, size, times of the last change of content and of anything, inode.
 _File = tuple[str, int, int, int, int]

@@ -21,9 +21,9 @@ import depalma
 from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.code.code_directory import CodeDirectory
 from depalma.agent.code.host_commands import HostCommands
+from depalma.common.files.package_files import PackageProblem, uv_program
 from depalma.errors import DepalmaError
-from depalma.files.package_files import PackageProblem, uv_program
-from depalma.model.code_tree import CodeEntry
+from depalma.model.software.code_tree import CodeEntry
 
 _COMPLETE = ".complete"
 _FETCH_FOR_S = 60.0

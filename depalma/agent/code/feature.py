@@ -10,7 +10,7 @@ from depalma.agent.core.needs import CodeNeed
 from depalma.agent.launch.feature import Feature, Preparer
 from depalma.agent.launch.plan import LaunchPlan
 from depalma.agent.launch.variables import Source
-from depalma.model.environments import python_of
+from depalma.model.software.environments import python_of
 
 
 class CodeFeature(Feature):

@@ -19,7 +19,7 @@ from depalma.agent.code.code_directory import CodeDirectory
 from depalma.agent.code.environments import CommandFailed, Environments
 from depalma.agent.code.host_commands import Interrupted
 from depalma.errors import ArchiveError, DepalmaError
-from depalma.model.code_tree import ARCHIVE_KINDS, COMMAND, CodeEntry, code_tree_at, requirements_of
+from depalma.model.software.code_tree import ARCHIVE_KINDS, COMMAND, CodeEntry, code_tree_at, requirements_of
 
 log = logging.getLogger(__name__)
 

@@ -16,8 +16,8 @@ from depalma.agent.directory.agent_directory import cut
 from depalma.agent.host.host_facts import printable
 from depalma.agent.pace import until_wakeup_s
 from depalma.errors import DepalmaError
-from depalma.model.code_tree import CodeEntry, sign
-from depalma.model.protocol import CodeAcknowledged, CodeProblem, FromAgent
+from depalma.model.protocols.agents import CodeAcknowledged, CodeProblem, FromAgent
+from depalma.model.software.code_tree import CodeEntry, sign
 
 log = logging.getLogger(__name__)
 

@@ -34,7 +34,7 @@ from depalma.agent.core.owner_rules import OWNER
 from depalma.agent.core.preparation import Preparation
 from depalma.agent.core.slot_executors import SlotExecutors
 from depalma.model import AttemptRef, HostFacts, Report
-from depalma.model.protocol import (
+from depalma.model.protocols.agents import (
     Assign,
     CodeLog,
     EndWorkers,

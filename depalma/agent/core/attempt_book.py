@@ -11,9 +11,9 @@ from depalma.agent.core import outcomes
 from depalma.agent.core.events import Action, LocalAttempt, LocalJob
 from depalma.agent.core.needs import Need, needs_of_job
 from depalma.model import AttemptRef, Payload, Report
-from depalma.model.faults import Fault
-from depalma.model.output_tail import not_kept
-from depalma.model.protocol import (
+from depalma.model.attempts.faults import Fault
+from depalma.model.output.tail import not_kept
+from depalma.model.protocols.agents import (
     JobTemplate,
 )
 

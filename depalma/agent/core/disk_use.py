@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from depalma.agent.core.agent_core import AgentCore
 from depalma.model import AttemptRef
-from depalma.model.digests import is_chunked
+from depalma.model.data.digests import is_chunked
 
 
 def needs_blob(core: AgentCore, digest: str) -> bool:

@@ -13,15 +13,15 @@ from msgspec.structs import replace
 
 from depalma.agent.core.needs import Need, RendezvousNeed
 from depalma.agent.core.worker_key import WorkerKey, worker_key
-from depalma.model import AttemptRef, JobSpec, Payload, Report, faults, slots_of
-from depalma.model.cards import GpuUse
-from depalma.model.code_tree import CodeEntry
-from depalma.model.faults import Fault
-from depalma.model.halving import Rungs
-from depalma.model.job_changes import spec_of_attempt
-from depalma.model.output_tail import OutputTail
-from depalma.model.progress import LastValues
-from depalma.model.protocol import (
+from depalma.model import AttemptRef, JobSpec, Payload, Report, slots_of
+from depalma.model.attempts import faults
+from depalma.model.attempts.faults import Fault
+from depalma.model.attempts.rendezvous import Roster
+from depalma.model.data.working_directory import DirectoryReport
+from depalma.model.machines.gpus import GpuUse
+from depalma.model.output.progress import LastValues
+from depalma.model.output.tail import OutputTail
+from depalma.model.protocols.agents import (
     Assign,
     Assignment,
     CodeLog,
@@ -38,8 +38,9 @@ from depalma.model.protocol import (
     Waiting,
     Welcome,
 )
-from depalma.model.rendezvous import Roster
-from depalma.model.working_directory import DirectoryReport
+from depalma.model.software.code_tree import CodeEntry
+from depalma.model.submission.job_changes import spec_of_attempt
+from depalma.model.submission.pruning import Rungs
 
 
 class Event(Struct, frozen=True, gc=False):
@@ -462,7 +463,7 @@ class StopCommand(Action, frozen=True):
 
 
 class Signal(Action, frozen=True):
-    """Send a signal, named as in model/signals.py, to a running attempt."""
+    """Send a signal, named as in model/attempts/signals.py, to a running attempt."""
 
     attempt: AttemptRef
     name: str

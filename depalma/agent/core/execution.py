@@ -16,8 +16,9 @@ from depalma.agent.core.owner_rules import OWNER
 from depalma.agent.core.slot_executors import SlotExecutor, SlotExecutors, learn_duration
 from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.monitor.messages import LEASE_OVER
-from depalma.model import AttemptRef, Report, faults
-from depalma.model.faults import Fault
+from depalma.model import AttemptRef, Report
+from depalma.model.attempts import faults
+from depalma.model.attempts.faults import Fault
 
 #: Attempts that wait longer than this while every slot is busy go back to the leader.
 GIVE_BACK_AFTER_S = 2.0

@@ -6,7 +6,7 @@ from depalma.agent.core import events as ev
 from depalma.agent.core.events import Action
 from depalma.agent.core.leases import AgentLeases
 from depalma.model import AttemptRef
-from depalma.model.protocol import (
+from depalma.model.protocols.agents import (
     HeartbeatAnswer,
     Welcome,
 )

@@ -1,4 +1,4 @@
-"""The leases of one incarnation: the host's, and the longer ones of single attempts (model/lease.py). [pure]"""
+"""The leases of one incarnation: the host's, and the longer ones of attempts (model/machines/lease.py). [pure]"""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from depalma.agent.core.events import LocalAttempt, RenewLease
 from depalma.agent.core.slot_executors import SlotExecutor
 from depalma.model import AttemptRef
-from depalma.model.lease import SurvivalRule, outlives_agent
+from depalma.model.machines.lease import SurvivalRule, outlives_agent
 
 #: The lease that commands get at least before they are handed over: time for a release to fail and be rolled back.
 HAND_OVER_LEASE_S = 120.0

@@ -12,8 +12,8 @@ from collections.abc import Iterable
 from msgspec import Struct
 
 from depalma.model import AttemptRef
-from depalma.model.digests import is_chunked
-from depalma.model.protocol import Assignment, JobTemplate
+from depalma.model.data.digests import is_chunked
+from depalma.model.protocols.agents import Assignment, JobTemplate
 
 
 class Need(Struct, frozen=True):

@@ -12,12 +12,13 @@ from depalma.agent.core import events as ev
 from depalma.agent.core import warnings
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.monitor.messages import LEASE_OVER, STUCK
-from depalma.files.globs import matches
-from depalma.model import Report, faults
-from depalma.model.checkpoints import EXIT, SIGNAL, with_checkpoint_problem
-from depalma.model.faults import Fault
-from depalma.model.output_lines import exception_in
-from depalma.model.reports import ERROR_CODES
+from depalma.common.files.globs import matches
+from depalma.model import Report
+from depalma.model.attempts import faults
+from depalma.model.attempts.faults import Fault
+from depalma.model.attempts.reports import ERROR_CODES
+from depalma.model.data.checkpoints import EXIT, SIGNAL, with_checkpoint_problem
+from depalma.model.output.lines import exception_in
 
 LEASE_EXPIRED = "its host heard no leader for longer than the task may go on without one"
 #: What the error code of a process says about its host. Before the upload, only lost output gives `bad_outputs`.

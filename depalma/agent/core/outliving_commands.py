@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from depalma.agent.core import warnings
 from depalma.agent.core.events import LocalAttempt, LocalJob, OutlivingCommand
 from depalma.agent.core.slot_executors import SlotExecutor, SlotExecutors
-from depalma.model.protocol import JobTemplate
+from depalma.model.protocols.agents import JobTemplate
 
 #: Within this time after a takeover, every monitor has told which commands have ended meanwhile.
 _ENDS_TOLD_S = 2.0

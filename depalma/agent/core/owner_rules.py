@@ -9,7 +9,7 @@ from msgspec import Struct
 from depalma.agent.core import warnings
 from depalma.agent.core.events import Action, LocalAttempt, Lower, OwnerChanged, Resume, Suspend
 from depalma.agent.core.slot_executors import SlotExecutors
-from depalma.model.owner_policy import STEPS, HostPause, OwnerPolicy, is_open
+from depalma.model.machines.owner_policy import STEPS, HostPause, OwnerPolicy, is_open
 
 #: Foreign load counts as gone after it was below this part of its limit for so long: load comes in bursts.
 QUIET_PART, QUIET_S = 0.8, 30.0

@@ -10,8 +10,8 @@ from depalma.agent.core import events as ev
 from depalma.agent.core.attempt_book import AttemptBook
 from depalma.agent.core.events import Action, LocalAttempt
 from depalma.agent.core.needs import CodeNeed, Need, needs_of_attempt
-from depalma.model import faults
-from depalma.model.faults import Fault
+from depalma.model.attempts import faults
+from depalma.model.attempts.faults import Fault
 
 
 class Preparation:

@@ -27,7 +27,7 @@ from depalma.agent.core.events import (
 )
 from depalma.agent.core.worker_key import WorkerKey
 from depalma.model import AttemptRef
-from depalma.model.kept_state import workers_end_with_job
+from depalma.model.attempts.kept_workers import workers_end_with_job
 
 #: Work handed ahead to an executor, in seconds and in tasks.
 AHEAD_S = 0.05

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.monitor.messages import WARNING
 from depalma.model import AttemptRef
-from depalma.model.signals import DEFAULT_WARNING_S
+from depalma.model.attempts.signals import DEFAULT_WARNING_S
 
 
 def signal_of(attempt: LocalAttempt) -> str:

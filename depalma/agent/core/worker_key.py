@@ -10,12 +10,12 @@ import msgspec
 
 from depalma.agent.monitor.task_limits import NOTHING, TaskLimits
 from depalma.model import AttemptRef, JobSpec
-from depalma.model.environments import python_of
-from depalma.model.hub import JOB_REPOSITORIES
-from depalma.model.job_paths import HostCwd
+from depalma.model.attempts.kept_workers import worker_owner
+from depalma.model.attempts.set_variables import users_variables
+from depalma.model.data.hub import JOB_REPOSITORIES
+from depalma.model.data.job_paths import HostCwd
 from depalma.model.jobs import hub_data, may_get_gpus, wants_gpus
-from depalma.model.kept_state import worker_owner
-from depalma.model.set_variables import users_variables
+from depalma.model.software.environments import python_of
 
 #: Libraries that start a thread for each core of the machine, unless these say otherwise when they are loaded.
 THREAD_VARIABLES = (

@@ -36,7 +36,7 @@ import msgspec
 from depalma.agent.monitor import mounts, output_limit, output_order
 from depalma.errors import DepalmaError
 from depalma.model import AttemptRef, Report
-from depalma.model.output_tail import INLINE_TAIL_BYTES, TAIL_BYTES, AttemptTail, OutputTail, pack
+from depalma.model.output.tail import INLINE_TAIL_BYTES, TAIL_BYTES, AttemptTail, OutputTail, pack
 from depalma.upgrades.agent_reports import upgraded_report
 
 log = logging.getLogger(__name__)

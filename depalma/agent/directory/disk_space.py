@@ -8,10 +8,10 @@ import os
 from pathlib import Path
 
 from depalma.agent.directory.agent_directory import remove_recursively
-from depalma.config import HostConfig
+from depalma.common.config import HostConfig
 from depalma.deploy import preflight
 from depalma.errors import ConfigError
-from depalma.model.amounts import size_text
+from depalma.model.text.amounts import size_text
 
 #: What a full, read-only or failing disk answers.
 DISK_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO})

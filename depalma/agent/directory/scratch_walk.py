@@ -9,8 +9,8 @@ from collections.abc import Iterator
 
 from depalma.agent.directory.agent_directory import opened_directory
 from depalma.agent.monitor import mounts
-from depalma.files import walker
-from depalma.files.walker import Found
+from depalma.common.files import walker
+from depalma.common.files.walker import Found
 
 
 def walk(path: str, real_path: str, unlock: int = 0) -> Iterator[Found]:

@@ -27,8 +27,8 @@ from depalma.agent.directory.agent_directory import move, opened_directory, remo
 from depalma.agent.directory.untrusted_files import open_regular
 from depalma.agent.monitor.clock import boot_id
 from depalma.agent.monitor.namespaces import call
-from depalma.files.durable import replace_file
-from depalma.model.environments import FailureKind
+from depalma.common.files.durable import replace_file
+from depalma.model.software.environments import FailureKind
 
 #: In an environment: the files that it was made of, a line `DIRECTORY/NAME` for each, below `files/`.
 FILE_LIST = ".depalma-files"

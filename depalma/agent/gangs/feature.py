@@ -8,7 +8,7 @@ from depalma.agent.gangs.rendezvous import interfaces
 from depalma.agent.launch.feature import Feature, Preparer
 from depalma.agent.launch.plan import LaunchPlan
 from depalma.agent.launch.variables import Source
-from depalma.model.rendezvous import Roster
+from depalma.model.attempts.rendezvous import Roster
 
 
 class GangFeature(Feature):

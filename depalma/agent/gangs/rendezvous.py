@@ -1,4 +1,4 @@
-"""An agent's part in the rendezvous of a job over several hosts (`model/rendezvous.py`)."""
+"""An agent's part in the rendezvous of a job over several hosts (`model/attempts/rendezvous.py`)."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.needs import RendezvousNeed
 from depalma.agent.ports.free_ports import free_port
-from depalma.model.arrays import MAX_HOSTS
-from depalma.model.protocol import AskMember, FromAgent, MemberState, RendezvousOffer, RendezvousStep
-from depalma.model.rendezvous import Endpoint, Offer, Probe, Roster, Unreachable
+from depalma.model.attempts.rendezvous import Endpoint, Offer, Probe, Roster, Unreachable
+from depalma.model.protocols.agents import AskMember, FromAgent, MemberState, RendezvousOffer, RendezvousStep
+from depalma.model.submission.arrays import MAX_HOSTS
 
 log = logging.getLogger(__name__)
 

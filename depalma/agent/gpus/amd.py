@@ -8,7 +8,7 @@ from pathlib import Path
 
 from depalma.agent.gpus.readings import CardReading, DriverReading
 from depalma.agent.monitor.process_tree import read
-from depalma.model.cards import Card
+from depalma.model.machines.gpus import Card
 
 _KFD = "sys/class/kfd/kfd"
 #: The graphics inside a desktop processor have at most this much memory. Nobody who asks for a GPU means them.

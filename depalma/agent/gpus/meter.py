@@ -18,7 +18,7 @@ from depalma.agent.gpus import amd, nvidia
 from depalma.agent.gpus.readings import CardReading, DriverReading
 from depalma.agent.gpus.variables import CUDA, HIP, ROCR, selected
 from depalma.model import GpuLoad
-from depalma.model.cards import Card
+from depalma.model.machines.gpus import Card
 
 log = logging.getLogger(__name__)
 

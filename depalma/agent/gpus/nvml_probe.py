@@ -22,8 +22,8 @@ from msgspec.structs import replace
 from depalma.agent.gpus.nvidia import NO_ANSWER
 from depalma.agent.gpus.readings import CardReading, DriverReading
 from depalma.agent.monitor.namespaces import call
-from depalma.model.cards import Card
-from depalma.model.driver_requirements import DriverFacts
+from depalma.model.machines.gpus import Card
+from depalma.model.software.driver_requirements import DriverFacts
 
 #: After these errors a card is of no use. Any other error of an optional question only leaves a figure unknown.
 _BROKEN = (pynvml.NVML_ERROR_GPU_IS_LOST, pynvml.NVML_ERROR_RESET_REQUIRED)

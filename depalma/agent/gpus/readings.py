@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from msgspec import Struct
 
-from depalma.model.cards import Card
+from depalma.model.machines.gpus import Card
 
 #: A card on which less is allocated has no program on it.
 _EMPTY_BYTES = 64 * 1024 * 1024

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from depalma.model import JobSpec
-from depalma.model.gpu_fractions import WHOLE, parts_of
-from depalma.model.protocol import Assignment
+from depalma.model.machines.gpu_fractions import WHOLE, parts_of
+from depalma.model.protocols.agents import Assignment
 
 #: ROCm filters twice: its runtime by ROCR, and then HIP by its own variable or else by CUDA's.
 CUDA, ROCR, HIP = "CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES"

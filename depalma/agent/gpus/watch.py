@@ -16,9 +16,9 @@ from depalma.agent.monitor.clock import boottime
 from depalma.agent.progress.tracker import ProgressTracker
 from depalma.agent.sampler import Sampler
 from depalma.model import AttemptRef, ProcessView
-from depalma.model.cards import Card, CardUse
-from depalma.model.gpu_fractions import WHOLE
-from depalma.model.protocol import CardList, FromAgent, Welcome
+from depalma.model.machines.gpu_fractions import WHOLE
+from depalma.model.machines.gpus import Card, CardUse
+from depalma.model.protocols.agents import CardList, FromAgent, Welcome
 
 _FIRST_READING_S = 3.0
 

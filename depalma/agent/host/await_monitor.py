@@ -12,7 +12,7 @@ import sys
 import time
 
 from depalma.agent.monitor import takeover
-from depalma.files.pause_file import local_agents
+from depalma.common.files.pause_file import local_agents
 
 _LOOK_S = 0.1
 

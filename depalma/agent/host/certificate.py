@@ -18,11 +18,11 @@ import aiohttp
 import msgspec
 
 from depalma.agent.leader_finder import LeaderFinder
+from depalma.common.files.durable import replace_file
+from depalma.common.joining import CertificateAnswer, CertificateRequest
+from depalma.common.security.certificates import host_request, load_certificates
+from depalma.common.security.trust import Trust, verifying
 from depalma.errors import ConfigError
-from depalma.files.durable import replace_file
-from depalma.joining import CertificateAnswer, CertificateRequest
-from depalma.security.certificates import host_request, load_certificates
-from depalma.security.trust import Trust, verifying
 
 Work = Coroutine[Any, Any, None]
 log = logging.getLogger(__name__)

@@ -13,11 +13,11 @@ import msgspec
 from yarl import URL
 
 from depalma.agent.host.certificate import keep_secret
-from depalma.config import read_agent_token
+from depalma.common.config import read_agent_token
+from depalma.common.joining import CredentialsAnswer, CredentialsRequest
+from depalma.common.security.certificates import host_request
+from depalma.common.security.trust import Trust, context_from, verifying
 from depalma.errors import ConfigError
-from depalma.joining import CredentialsAnswer, CredentialsRequest
-from depalma.security.certificates import host_request
-from depalma.security.trust import Trust, context_from, verifying
 
 log = logging.getLogger(__name__)
 

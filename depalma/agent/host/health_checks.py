@@ -21,9 +21,9 @@ from depalma.agent.directory.disk_space import Ballast, layout_problem, shortage
 from depalma.agent.host.host_facts import printable
 from depalma.agent.monitor.mounts import MayHang, Mounts
 from depalma.agent.monitor.process_tree import OWNER
-from depalma.config import Settings
+from depalma.common.config import Settings
 from depalma.model import AttemptRef
-from depalma.model.hosts import HealthReport, HostProblem
+from depalma.model.machines.hosts import HealthReport, HostProblem
 
 log = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ import depalma
 from depalma.agent.monitor.cgroups import own_places
 from depalma.agent.monitor.process_tree import read
 from depalma.model import HostFacts, ProcessView
-from depalma.model.hosts import Isolation
+from depalma.model.machines.hosts import Isolation
 
 #: What can be limited, in the order in which it is shown, and how that is done without control groups.
 _LIMITED = {

@@ -13,9 +13,9 @@ from pathlib import Path
 from depalma.agent.host.host_facts import printable
 from depalma.agent.host.incarnations import Incarnations, machine_id
 from depalma.agent.monitor.clock import boot_id
-from depalma.files.durable import replace_file
-from depalma.model.hosts import HostIdentity
-from depalma.security.tokens import token_hash
+from depalma.common.files.durable import replace_file
+from depalma.common.security.tokens import token_hash
+from depalma.model.machines.hosts import HostIdentity
 
 log = logging.getLogger(__name__)
 

@@ -18,9 +18,8 @@ from pathlib import Path
 import aiohttp
 import msgspec
 
-from depalma.errors import DepalmaError
-from depalma.files.durable import replace_file
-from depalma.joining import (
+from depalma.common.files.durable import replace_file
+from depalma.common.joining import (
     JoinAnswer,
     JoinRequest,
     JoinString,
@@ -29,9 +28,10 @@ from depalma.joining import (
     hash_of,
     trusted_context,
 )
-from depalma.model.protocol import MAX_FRAME_BYTES
-from depalma.security.certificates import host_request
-from depalma.security.tls_tunnel import TlsTunnel, TunnelFailed
+from depalma.common.security.certificates import host_request
+from depalma.common.security.tls_tunnel import TlsTunnel, TunnelFailed
+from depalma.errors import DepalmaError
+from depalma.model.protocols.agents import MAX_FRAME_BYTES
 
 log = logging.getLogger(__name__)
 

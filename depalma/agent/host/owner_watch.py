@@ -25,9 +25,9 @@ from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.namespaces import call
 from depalma.agent.pace import rest, until_wakeup_s
-from depalma.files.pause_file import FILE, PauseFile
-from depalma.model.owner_policy import HostPause, OwnerPolicy
-from depalma.model.protocol import OwnerReport, Welcome
+from depalma.common.files.pause_file import FILE, PauseFile
+from depalma.model.machines.owner_policy import HostPause, OwnerPolicy
+from depalma.model.protocols.agents import OwnerReport, Welcome
 
 log = logging.getLogger(__name__)
 

@@ -10,17 +10,17 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from depalma import config as cluster_file
 from depalma.agent.directory.disk_space import check_place
 from depalma.agent.gpus.variables import CUDA, HIP, ROCR
 from depalma.agent.host import joining
-from depalma.config import HostConfig
+from depalma.common import config as cluster_file
+from depalma.common.config import HostConfig
+from depalma.common.joining import JoinString
+from depalma.deploy.service import autostart, control, installation, status, systemd, tools
+from depalma.deploy.service.directory import Definition, ServiceDirectory, clusters_directory, write
+from depalma.deploy.service.installation import agent_unit
+from depalma.deploy.service.systemd import quoted
 from depalma.errors import ConfigError
-from depalma.joining import JoinString
-from depalma.service import autostart, control, installation, status, systemd, tools
-from depalma.service.directory import Definition, ServiceDirectory, clusters_directory, write
-from depalma.service.installation import agent_unit
-from depalma.service.systemd import quoted
 
 #: Of a user's shell only these go to the agent, and so to everybody's tasks.
 _PASSED_ON = ("PATH", "LANG", "PYTHONPATH", "LD_LIBRARY_PATH", CUDA, ROCR, HIP)

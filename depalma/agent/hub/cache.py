@@ -23,13 +23,13 @@ from typing import NamedTuple
 
 import msgspec
 
-from depalma.blob_files.shared_tasks import SharedTasks
+from depalma.common.blob_files.shared_tasks import SharedTasks
+from depalma.common.files import hub_listing
+from depalma.common.files.hub_listing import ListedFile
 from depalma.errors import ArchiveError
-from depalma.files import hub_listing
-from depalma.files.hub_listing import ListedFile
-from depalma.model.hub import DEFAULT_REVISION, HubPin, Repository
+from depalma.model.data.hub import DEFAULT_REVISION, HubPin, Repository
+from depalma.model.data.path_claims import HUB_CACHE
 from depalma.model.jobs import DataVersion
-from depalma.model.path_claims import HUB_CACHE
 
 _CACHE = "HF_DATASETS_CACHE"
 

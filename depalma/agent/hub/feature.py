@@ -9,9 +9,9 @@ from depalma.agent.launch.feature import Feature
 from depalma.agent.launch.plan import LaunchPlan
 from depalma.agent.launch.variables import Source
 from depalma.agent.sandboxes.layout import inherited_variables
-from depalma.model.hub import JOB_REPOSITORIES
+from depalma.model.data.hub import JOB_REPOSITORIES
+from depalma.model.data.path_claims import HUB_CACHE
 from depalma.model.jobs import hub_data
-from depalma.model.path_claims import HUB_CACHE
 
 #: Libraries prefer these to HF_HUB_CACHE, or know only these. transformers 4 warns of its own, so none is added.
 _OTHER_CACHE_VARIABLES = (

@@ -22,9 +22,9 @@ from msgspec import Struct
 from depalma.agent.directory.agent_directory import move
 from depalma.agent.monitor.clock import boot_id
 from depalma.agent.monitor.namespaces import call
-from depalma.files.durable import replace_file
-from depalma.model.environments import user_of
-from depalma.model.images import Layer
+from depalma.common.files.durable import replace_file
+from depalma.model.software.environments import user_of
+from depalma.model.software.images import Layer
 
 #: In the work directory: an `UnpackOrder`, the percentage that is done, and the finished file system.
 #: An archive that needs no download is there too, under the name of its layer.

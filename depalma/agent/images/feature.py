@@ -17,14 +17,14 @@ from depalma.agent.launch.basics import AGENT_PYTHON
 from depalma.agent.launch.feature import Feature
 from depalma.agent.launch.plan import LaunchPlan, Process, Role
 from depalma.agent.launch.variables import Source
-from depalma.model.driver_requirements import compatibility_warning
-from depalma.model.images import IMAGE_COMMAND, Image, outside_prefix
-from depalma.model.in_task import JOB_IMAGE
-from depalma.model.job_paths import OutsideImage
+from depalma.model.attempts.in_task import JOB_IMAGE
+from depalma.model.attempts.ports import NOTEBOOK_TAG
+from depalma.model.data.job_paths import OutsideImage
+from depalma.model.data.submit_directory import starts_beside_files
 from depalma.model.jobs import JobSpec, has_staged_files, may_get_gpus
-from depalma.model.ports import NOTEBOOK_TAG
-from depalma.model.submit_directory import starts_beside_files
-from depalma.model.typed_commands import names_shell
+from depalma.model.software.driver_requirements import compatibility_warning
+from depalma.model.software.images import IMAGE_COMMAND, Image, outside_prefix
+from depalma.model.submission.typed_commands import names_shell
 
 _TOPIC = "older driver"
 

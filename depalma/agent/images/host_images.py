@@ -22,12 +22,12 @@ from depalma.agent.images.directory import ARCHIVE, ImageDirectory
 from depalma.agent.images.installation import ImageInstallation
 from depalma.agent.images.runtime import ImageRuntime
 from depalma.agent.sandboxes.task_directories import TaskDirectories
-from depalma.images.errors import ImageError, NotCached, Throttled
-from depalma.images.references import Reference, parse_reference
-from depalma.images.registry import DocumentCache, Registry
-from depalma.model import protocol
-from depalma.model.environments import user_of
-from depalma.model.protocol import AskImage, PinnedImage
+from depalma.common.images.errors import ImageError, NotCached, Throttled
+from depalma.common.images.references import Reference, parse_reference
+from depalma.common.images.registry import DocumentCache, Registry
+from depalma.model.protocols import agents as protocol
+from depalma.model.protocols.agents import AskImage, PinnedImage
+from depalma.model.software.environments import user_of
 
 log = logging.getLogger(__name__)
 

@@ -27,9 +27,9 @@ from depalma.agent.images.runtime import ImageRuntime
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX, UPPER
 from depalma.agent.sandboxes.task_directories import TaskDirectories
 from depalma.errors import DepalmaError
-from depalma.model.environments import FailureKind, user_of
-from depalma.model.images import Layer, layer_name, packages_layer_name, python_problem
-from depalma.model.protocol import InstallImage
+from depalma.model.protocols.agents import InstallImage
+from depalma.model.software.environments import FailureKind, user_of
+from depalma.model.software.images import Layer, layer_name, packages_layer_name, python_problem
 
 log = logging.getLogger(__name__)
 

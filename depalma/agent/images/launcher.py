@@ -41,7 +41,7 @@ from depalma.agent.monitor.image_roots import (
     UPPER,
 )
 from depalma.agent.monitor.namespaces import READ, SHARED
-from depalma.model.shell_variables import DEFINE_EXEC, EXEC
+from depalma.model.attempts.shell_variables import DEFINE_EXEC, EXEC
 
 #: What Depalma mounts in an image: its programs (tools.py), the host's files that these need, and the GPU driver.
 TOOLS, HOST, DRIVER = f"{OWN_DIRECTORY}/tools", f"{OWN_DIRECTORY}/host", f"{OWN_DIRECTORY}/driver"

@@ -15,10 +15,10 @@ from typing import IO, Literal, NamedTuple, cast
 
 from compression import zstd
 
-from depalma.images.errors import ImageError
-from depalma.images.manifests import PIECE_BYTES
-from depalma.model.amounts import size_text
-from depalma.model.images import MAX_LAYER_BYTES
+from depalma.common.images.errors import ImageError
+from depalma.common.images.manifests import PIECE_BYTES
+from depalma.model.software.images import MAX_LAYER_BYTES
+from depalma.model.text.amounts import size_text
 
 MAX_ENTRIES = 2_000_000
 _ENTRIES = "entries"

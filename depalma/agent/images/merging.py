@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from depalma.agent.images.layers import Entry, EntryKind, entries_of
-from depalma.images.errors import ImageError
+from depalma.common.images.errors import ImageError
 
 _WHITEOUT, _OPAQUE = ".wh.", ".wh..wh..opq"
 _MAX_SYMLINKS = 40

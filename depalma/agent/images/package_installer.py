@@ -36,7 +36,7 @@ from depalma.agent.images.package_settings import (
     index_of_pip,
 )
 from depalma.agent.images.python_start import ADDED_MODULES, stem_of
-from depalma.model.images import IMAGE_PYTHON
+from depalma.model.software.images import IMAGE_PYTHON
 
 _PRINT_FACTS = "import json, sys; print(json.dumps([sys.executable, sys.prefix, sys.version_info[:3], sys.path]))"
 #: An extra by which a placeholder is told from a real package.

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import tomli
 
-from depalma.files.public_indexes import is_public
+from depalma.common.files.public_indexes import is_public
 
 DEFAULT_INDEX = "UV_DEFAULT_INDEX"
 #: Stands for an agent's index with a login, which an image does not get. PyPI may have other packages of its names.

@@ -13,9 +13,9 @@ from depalma.agent.images import tools
 from depalma.agent.images.directory import ImageDirectory
 from depalma.agent.images.launcher import Launch
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX
-from depalma.model.environments import image_key
-from depalma.model.images import Image, PlatformImage
 from depalma.model.jobs import JobSpec
+from depalma.model.software.environments import image_key
+from depalma.model.software.images import Image, PlatformImage
 
 _DOCKER_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 #: Parts of the agent's directory. If somebody has replaced one by a link, tasks need its target too.

@@ -17,8 +17,8 @@ from pathlib import Path
 import depalma
 from depalma.agent.environments.lent_packages import lent_packages, replace_link
 from depalma.agent.images.launcher import HOST, TOOLS
-from depalma.files.package_files import uv_program
-from depalma.model.shell_variables import DEFINE_EXEC, EXEC
+from depalma.common.files.package_files import uv_program
+from depalma.model.attempts.shell_variables import DEFINE_EXEC, EXEC
 
 #: The agent's Python with its packages, and uv, as they are called inside.
 PYTHON, UV = f"{TOOLS}/python", f"{TOOLS}/uv"

@@ -29,10 +29,10 @@ from depalma.agent.images.layers import unpack_layer
 from depalma.agent.images.merging import MergedLayers
 from depalma.agent.images.python_start import ADDED_MODULES, PROJECT_PATH
 from depalma.agent.monitor.image_roots import OWN_DIRECTORY
-from depalma.images.errors import ImageError, TransferFailed
-from depalma.images.manifests import pieces_of, verified
-from depalma.images.registry import Registry
-from depalma.model.images import Layer
+from depalma.common.images.errors import ImageError, TransferFailed
+from depalma.common.images.manifests import pieces_of, verified
+from depalma.common.images.registry import Registry
+from depalma.model.software.images import Layer
 
 _LAYERS_AT_ONCE = 3
 _PROGRESS_EVERY_S = 0.5

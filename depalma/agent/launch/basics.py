@@ -15,12 +15,12 @@ from depalma.agent.launch.plan import LaunchPlan
 from depalma.agent.launch.variables import Source
 from depalma.agent.monitor.process_tree import OWNER
 from depalma.model import JobSpec
-from depalma.model.images import HOST_CWD, REQUIRED_CWD
-from depalma.model.in_task import AGENT_SOCKET, HIDES_POSITION, JOB_USER, PARENT, REPORT_DIRECTORY, TASK_ID
-from depalma.model.reuse import hides_position
-from depalma.model.shell_variables import FEW_PROCESSES, MOST_OF_FEW
-from depalma.model.slurm_scripts import SCRIPT_PATH
-from depalma.model.submit_directory import BY_HOST, SUBMIT_DIR, SUBMIT_DIR_ID, SUBMIT_UMASK, may_run_at_caller
+from depalma.model.attempts.in_task import AGENT_SOCKET, HIDES_POSITION, JOB_USER, PARENT, REPORT_DIRECTORY, TASK_ID
+from depalma.model.attempts.shell_variables import FEW_PROCESSES, MOST_OF_FEW
+from depalma.model.data.submit_directory import BY_HOST, SUBMIT_DIR, SUBMIT_DIR_ID, SUBMIT_UMASK, may_run_at_caller
+from depalma.model.software.images import HOST_CWD, REQUIRED_CWD
+from depalma.model.submission.reuse import hides_position
+from depalma.model.submission.slurm_scripts import SCRIPT_PATH
 
 #: Names the agent's Python, with which scontrol and scancel run inside a Slurm script.
 AGENT_PYTHON = "DEPALMA_PYTHON"

@@ -12,10 +12,10 @@ from typing import NamedTuple
 import depalma
 from depalma.agent.core.events import LocalAttempt, LocalJob
 from depalma.agent.launch.variables import Source, Variables
-from depalma.model.in_task import TASK_ID
-from depalma.model.reuse import hides_position
-from depalma.model.set_variables import RECORD, record_of
-from depalma.model.typed_commands import typed_words
+from depalma.model.attempts.in_task import TASK_ID
+from depalma.model.attempts.set_variables import RECORD, record_of
+from depalma.model.submission.reuse import hides_position
+from depalma.model.submission.typed_commands import typed_words
 
 _PACKAGE_DIRECTORY = os.path.dirname(depalma.__file__)
 

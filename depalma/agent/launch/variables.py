@@ -15,8 +15,8 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from depalma.agent.core.worker_key import THREAD_VARIABLES
-from depalma.model.hash_seeds import DEFAULT_OF_WORKERS, HASH_SEED
-from depalma.model.set_variables import quoted, record_of, users_variables
+from depalma.model.attempts.hash_seeds import DEFAULT_OF_WORKERS, HASH_SEED
+from depalma.model.attempts.set_variables import quoted, record_of, users_variables
 
 #: Those of Depalma's defaults that Python, the loader or a preloaded library reads when a worker starts.
 _DEFAULTS_AT_START = ("PYTHONUNBUFFERED", "LD_LIBRARY_PATH", *THREAD_VARIABLES)
@@ -99,7 +99,7 @@ class Variables:
         return resolved
 
     def record(self) -> str:
-        """Returns the record of what `resolve` has besides the user's own variables (model/set_variables.py)."""
+        """Returns the record of what `resolve` adds to the user's variables (model/attempts/set_variables.py)."""
         plain = {name: value for values in self._by_source for name, value in values.items()}
         added = {
             f"{name}+={quoted(entry)}"

@@ -28,13 +28,13 @@ from msgspec.structs import replace
 from depalma.agent.directory import scratch_walk
 from depalma.agent.directory.agent_directory import read_slice, remove_recursively
 from depalma.agent.leftovers.tool_caches import ToolCaches
-from depalma.files import links
-from depalma.files.names import listed
-from depalma.files.walker import Found, look_at, shared_inode
-from depalma.files.writer import Attributes, BadEntry, DirectoryWriter
+from depalma.common.files import links
+from depalma.common.files.names import listed
+from depalma.common.files.walker import Found, look_at, shared_inode
+from depalma.common.files.writer import Attributes, BadEntry, DirectoryWriter
 from depalma.model import AttemptRef
-from depalma.model.path_claims import OWN_DIRECTORY
-from depalma.model.working_directory import LEFT_INDEX, UNNAMED_REMOVED, DirectoryReport, LeftoverFile
+from depalma.model.data.path_claims import OWN_DIRECTORY
+from depalma.model.data.working_directory import LEFT_INDEX, UNNAMED_REMOVED, DirectoryReport, LeftoverFile
 
 ENDING = ".files"
 _OURS = (".depalma/exit", ".depalma/steps/")  #: the FIFO of ctl/interactive.py, and the state of srun

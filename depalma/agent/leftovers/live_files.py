@@ -14,9 +14,9 @@ from depalma.agent.directory.agent_directory import opened_directory
 from depalma.agent.directory.untrusted_files import open_regular
 from depalma.agent.leftovers import leftover_files
 from depalma.agent.monitor import mounts
-from depalma.files import task_files
-from depalma.files.walker import Found
-from depalma.model.working_directory import LeftoverFile
+from depalma.common.files import task_files
+from depalma.common.files.walker import Found
+from depalma.model.data.working_directory import LeftoverFile
 
 #: The list has to fit into one answer, because a second look would find other files.
 _INDEX_BYTES = 1_000_000

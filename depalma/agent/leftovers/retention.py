@@ -24,7 +24,7 @@ from depalma.agent.core.events import LocalAttempt
 from depalma.agent.directory.agent_directory import OutputFiles, remove_recursively
 from depalma.agent.leftovers import leftover_files
 from depalma.agent.pace import until_wakeup_s
-from depalma.model.amounts import size_text
+from depalma.model.text.amounts import size_text
 
 log = logging.getLogger(__name__)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from depalma.files.walker import Found
+from depalma.common.files.walker import Found
 
 _CACHE_DIRECTORIES = frozenset(
     {"__pycache__", ".cache", ".hypothesis", ".ipynb_checkpoints", ".mypy_cache", ".pytest_cache", ".ruff_cache"}

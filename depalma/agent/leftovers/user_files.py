@@ -11,7 +11,7 @@ from pathlib import Path
 from depalma.agent.directory.agent_directory import remove_recursively
 from depalma.agent.leftovers import leftover_files
 from depalma.agent.sandboxes.homes import Homes
-from depalma.model.blob_protocol import FileSizes
+from depalma.model.protocols.blobs import FileSizes
 
 #: However often the leader asks, at most this share of the time is spent on measuring.
 _SHARE = 0.05

@@ -11,7 +11,7 @@ import urllib.parse
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from depalma.security.trust import context_from
+from depalma.common.security.trust import context_from
 
 #: A fail-over takes less than a second; whoever stops an agent gives it ten seconds before SIGKILL (LocalCluster does).
 TELL_S = 6.0

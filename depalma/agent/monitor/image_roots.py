@@ -19,5 +19,5 @@ HINT_NOTE = "hint"  #: what the task is told if it fails
 OWN_DIRECTORY = "/.depalma"
 #: In the image: the script by which an entry point starts a shell line, and the file with the id of that process.
 STARTER, STARTED = f"{OWN_DIRECTORY}/command", f"{OWN_DIRECTORY}/started"
-#: In the image: directories of the host for a Slurm script, at `outside_prefix` of model/images.py.
+#: In the image: directories of the host for a Slurm script, at `outside_prefix` of model/software/images.py.
 OUTSIDE = f"{OWN_DIRECTORY}/outside"

@@ -13,7 +13,7 @@ from typing import Any
 from depalma.agent.monitor.channel import MonitorChannel
 from depalma.agent.monitor.deadlines import Confirmation, Deadlines, Lateness
 
-#: Less than the watchdog's patience (model/lease.py), so that a monitor that is stopped costs only its own sandbox.
+#: Less than the watchdog's patience (model/machines/lease.py), so that a stopped monitor costs only its own sandbox.
 _CONFIRMS_WITHIN_S = 0.7
 
 

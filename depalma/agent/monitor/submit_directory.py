@@ -13,7 +13,7 @@ from depalma.agent.monitor.fork_exec import ChildMessages, SpawnError
 from depalma.agent.monitor.mounts import Mounts
 from depalma.agent.monitor.same_directory import is_shared
 
-#: As in model/submit_directory.py. The id is `INODE:CTIME`, as the client saw them.
+#: As in model/data/submit_directory.py. The id is `INODE:CTIME`, as the client saw them.
 SUBMIT_DIR, SUBMIT_DIR_ID = b"DEPALMA_SUBMIT_DIR", b"DEPALMA_SUBMIT_DIR_ID"
 _BY_HOST, _SUBMIT_UMASK = b"?", b"DEPALMA_SUBMIT_UMASK"
 

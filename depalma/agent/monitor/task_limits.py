@@ -18,8 +18,8 @@ from typing import Any, NamedTuple
 from depalma.agent.monitor import mounts, process_tree
 from depalma.agent.monitor.cgroups import ControlGroups, TaskGroup
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX
-from depalma.model.amounts import size_text
-from depalma.model.shell_variables import is_dropped_by_dash
+from depalma.model.attempts.shell_variables import is_dropped_by_dash
+from depalma.model.text.amounts import size_text
 
 #: Time between two checks of a task.
 LOOK_S = 0.1

@@ -23,7 +23,7 @@ _RARELY_HANDLED = {signal.SIGXCPU, signal.SIGXFSZ}
 
 
 def send(task: SpawnedProcess, named: str) -> None:
-    """Sends a signal such as `USR1` or `main:USR1` (model/signals.py) to a command, or to the task of a worker."""
+    """Sends a signal such as `USR1` or `main:USR1` (model/attempts/signals.py) to a command, or to a worker's task."""
     target, _, name = named.rpartition(":")
     number, processes = signal.Signals[f"SIG{name}"], look_at(task.pids())
     if target == WARNING:

@@ -15,7 +15,7 @@ from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.directory.agent_directory import OutputFiles
 from depalma.agent.host.host_facts import printable
 from depalma.model import AttemptRef
-from depalma.model.output_tail import OutputTail, not_kept, pack
+from depalma.model.output.tail import OutputTail, not_kept, pack
 
 log = logging.getLogger(__name__)
 

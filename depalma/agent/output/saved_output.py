@@ -17,7 +17,8 @@ from typing import NamedTuple
 from depalma.agent.directory.agent_directory import read_slice
 from depalma.agent.monitor.output_limit import gap_in
 from depalma.agent.monitor.output_order import ENDING, MAX_TURNS, TURN
-from depalma.model import AttemptRef, output_lines
+from depalma.model import AttemptRef
+from depalma.model.output import lines as output_lines
 
 _TURNS_AT_ONCE = 4096
 #: Line feeds are counted in blocks of this size, and each block only once.

@@ -15,7 +15,7 @@ from pathlib import Path
 from depalma.agent.directory.agent_directory import OutputFiles
 from depalma.agent.leftovers.retention import ENDINGS
 from depalma.model import AttemptRef
-from depalma.model.protocol import Assign
+from depalma.model.protocols.agents import Assign
 
 log = logging.getLogger(__name__)
 

@@ -11,10 +11,10 @@ import socket
 import struct
 
 from depalma.agent.core.events import LocalAttempt
-from depalma.model.ports import port_number
-from depalma.streams import tcp
-from depalma.streams.channels import LAST_ANSWERS_S, Channel, Channels
-from depalma.streams.stream import Stream
+from depalma.common.streams import tcp
+from depalma.common.streams.channels import LAST_ANSWERS_S, Channel, Channels
+from depalma.common.streams.stream import Stream
+from depalma.model.attempts.ports import port_number
 
 #: A server that is told to listen on `localhost` may take either.
 _LOOPBACK = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))

@@ -10,7 +10,7 @@ from depalma.agent.launch.plan import LaunchPlan, Process, Role
 from depalma.agent.launch.variables import Source
 from depalma.agent.ports.free_ports import free_port
 from depalma.model import AttemptRef
-from depalma.model.ports import variable_of, with_numbers
+from depalma.model.attempts.ports import variable_of, with_numbers
 
 
 class PortsFeature(Feature):

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from depalma.model.amounts import size_text
-from depalma.model.cards import Card, CardUse, GpuUse
-from depalma.model.gpu_fractions import WHOLE
+from depalma.model.machines.gpu_fractions import WHOLE
+from depalma.model.machines.gpus import Card, CardUse, GpuUse
+from depalma.model.text.amounts import size_text
 
 #: After this share of its `--idle-gpu`, a task's user is told.
 _WARNING_SHARE = 0.75

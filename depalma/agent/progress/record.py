@@ -11,10 +11,10 @@ from math import isfinite, nan
 from msgspec import Struct, field
 
 from depalma.agent.progress.gpu_use import GpuRecord
-from depalma.model.halving import Rungs, rung_of
-from depalma.model.in_task import MAX_NAME_BYTES
-from depalma.model.progress import AXES, MAX_POINTS, PROGRESS, STEP, AttemptCurves, Point, Reading
-from depalma.model.reported_values import MAX_NAMES, LastValues, extremes_of, packed_values, widen
+from depalma.model.attempts.in_task import MAX_NAME_BYTES
+from depalma.model.output.progress import AXES, MAX_POINTS, PROGRESS, STEP, AttemptCurves, Point, Reading
+from depalma.model.output.reported_values import MAX_NAMES, LastValues, extremes_of, packed_values, widen
+from depalma.model.submission.pruning import Rungs, rung_of
 
 #: An end that is further away says nothing: ten years.
 _LONGEST_S = 3e8
@@ -181,7 +181,7 @@ def _name(written: bytes) -> str:
 
 
 class RungRecord(Struct):
-    """The first value that an attempt has reported at each rung, where trials are compared (model/halving.py)."""
+    """The first value that an attempt has reported at each rung of a comparison (model/submission/pruning.py)."""
 
     name: str  #: of the value that its job is pruned by
     reports: int = 0  #: how often that was reported, which stands in for a missing step

@@ -30,10 +30,10 @@ from depalma.agent.progress.record import AttemptRecord, RungRecord
 from depalma.agent.runner import Runner
 from depalma.agent.sampler import AttemptPids, Sampler
 from depalma.model import AttemptRef
-from depalma.model.in_task import REPORT_SUFFIX, report_file_name
-from depalma.model.progress import AttemptCurves, TaskSample, thinned
-from depalma.model.protocol import MAX_FRAME_BYTES, AskCurves, CurvesAnswer, FromAgent, Samples, Welcome
-from depalma.model.reported_values import LastValues, packed_values, size_of
+from depalma.model.attempts.in_task import REPORT_SUFFIX, report_file_name
+from depalma.model.output.progress import AttemptCurves, TaskSample, thinned
+from depalma.model.output.reported_values import LastValues, packed_values, size_of
+from depalma.model.protocols.agents import MAX_FRAME_BYTES, AskCurves, CurvesAnswer, FromAgent, Samples, Welcome
 
 #: CPU and memory are measured this often at first, and less often once all attempts have run for a minute.
 _MEASURE_S, _CALM_MEASURE_S, _CALM_AFTER_S = 2, 5, 60.0

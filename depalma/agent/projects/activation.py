@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from depalma.agent.launch.variables import Source, Variables
-from depalma.files.package_files import PackageProblem, run_tool
+from depalma.common.files.package_files import PackageProblem, run_tool
 
 #: Scripts extend these lists of directories, so only what they have added is stored.
 _SEARCH_PATHS = ("PATH", "LD_LIBRARY_PATH", "PYTHONPATH")

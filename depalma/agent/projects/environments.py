@@ -39,11 +39,11 @@ from depalma.agent.images.host_images import HostImages
 from depalma.agent.images.installation import NotInstalled
 from depalma.agent.projects.needs import EnvironmentNeed
 from depalma.agent.sandboxes.task_directories import TaskDirectories
+from depalma.common.files.package_downloads import is_reachable
+from depalma.common.files.package_files import this_platform
 from depalma.errors import DepalmaError
-from depalma.files.package_downloads import is_reachable
-from depalma.files.package_files import this_platform
-from depalma.model import protocol
-from depalma.model.environments import MAX_ENVIRONMENTS, FailureKind, digest_of, is_image, user_of
+from depalma.model.protocols import agents as protocol
+from depalma.model.software.environments import MAX_ENVIRONMENTS, FailureKind, digest_of, is_image, user_of
 
 log = logging.getLogger(__name__)
 
@@ -71,7 +71,7 @@ class Failure(NamedTuple):
 
 
 class ProjectEnvironments:
-    """The environments of all users, by their keys (model/environments.py). `images` has the files of images."""
+    """All users' environments, by their keys (model/software/environments.py). `images` has the files of images."""
 
     def __init__(
         self,

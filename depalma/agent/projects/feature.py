@@ -19,11 +19,11 @@ from depalma.agent.projects.needs import EnvironmentNeed, ProjectSnapshotNeed
 from depalma.agent.projects.runtime import ProjectRuntime
 from depalma.agent.workers.messages import CALLER_PYTHON
 from depalma.agent.workers.project_copy import COPY_SUFFIX, SOURCE_TREE
-from depalma.model.environments import digest_of, python_of, user_of
-from depalma.model.in_task import JOB_PROJECT
+from depalma.model.attempts.in_task import JOB_PROJECT
+from depalma.model.data.submit_directory import SUBMIT_DIR_ID
 from depalma.model.jobs import Project
-from depalma.model.projects import OWN_PACKAGES
-from depalma.model.submit_directory import SUBMIT_DIR_ID
+from depalma.model.software.environments import digest_of, python_of, user_of
+from depalma.model.software.projects import OWN_PACKAGES
 
 #: This directory has `depalmactl`.
 _AGENT_PROGRAMS = sysconfig.get_path("scripts")

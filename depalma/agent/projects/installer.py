@@ -40,11 +40,11 @@ from depalma.agent.environments.directory import (
 from depalma.agent.environments.pythons import directories_with
 from depalma.agent.launch.variables import Variables
 from depalma.agent.projects import activation
-from depalma.files import package_downloads, package_files
-from depalma.files.package_builds import build_wheel, locked_requirements
-from depalma.files.package_files import PackageFile, PackageProblem, Target, Unreachable, run_tool, uv_program
-from depalma.model.environments import FailureKind
-from depalma.model.projects import BuildSettings, Environment
+from depalma.common.files import package_downloads, package_files
+from depalma.common.files.package_builds import build_wheel, locked_requirements
+from depalma.common.files.package_files import PackageFile, PackageProblem, Target, Unreachable, run_tool, uv_program
+from depalma.model.software.environments import FailureKind
+from depalma.model.software.projects import BuildSettings, Environment
 
 _DISK_ERRORS = [os.strerror(number) for number in (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO)]
 _PRINT_VERSION = "import sys; print('%d.%d.%d' % sys.version_info[:3] + 't' * ('t' in sys.abiflags))"

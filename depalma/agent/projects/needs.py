@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from depalma.agent.core.needs import Need
-from depalma.model.environments import environment_key
 from depalma.model.jobs import has_staged_files
-from depalma.model.protocol import JobTemplate
+from depalma.model.protocols.agents import JobTemplate
+from depalma.model.software.environments import environment_key
 
 
 class EnvironmentNeed(Need, frozen=True):

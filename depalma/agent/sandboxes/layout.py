@@ -22,8 +22,8 @@ from depalma.agent.monitor.namespaces import HIDDEN, OWN, READ, SHARED
 from depalma.agent.monitor.process_tree import read
 from depalma.agent.monitor.spawner import SANDBOX
 from depalma.agent.monitor_link import MONITOR_PROGRAM
-from depalma.config import ClusterConfig, secrets_folder
-from depalma.security.certificates import CA_KEY_FILE, HOSTS_KEY_FILE, member_file
+from depalma.common.config import ClusterConfig, secrets_folder
+from depalma.common.security.certificates import CA_KEY_FILE, HOSTS_KEY_FILE, member_file
 
 #: The agent's variables that users' tasks inherit: where software is, and how it behaves. Any other may be a key.
 _INHERITED = re.compile(

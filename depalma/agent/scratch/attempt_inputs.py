@@ -26,19 +26,19 @@ from depalma.agent.scratch.left_file_fetcher import LeftFileFetcher
 from depalma.agent.scratch.needs import StagedFilesNeed
 from depalma.agent.scratch.scratch_layout import InputFiles
 from depalma.agent.scratch.staging import StagingDirectory
-from depalma.blob_files.pulling import Holder
-from depalma.blob_files.shared_tasks import SharedTasks
-from depalma.blob_files.tree_reading import TreeIndex, chunks_of, read_index
+from depalma.common.blob_files.pulling import Holder
+from depalma.common.blob_files.shared_tasks import SharedTasks
+from depalma.common.blob_files.tree_reading import TreeIndex, chunks_of, read_index
+from depalma.common.files.tree_unpacking import packed_file
+from depalma.common.files.trees import Kind, Member
+from depalma.common.files.writer import BadEntry, DirectoryWriter
 from depalma.errors import ArchiveError, DepalmaError
-from depalma.files.tree_unpacking import packed_file
-from depalma.files.trees import Kind, Member
-from depalma.files.writer import BadEntry, DirectoryWriter
 from depalma.model import AttemptRef
-from depalma.model.checkpoints import INHERITED, RankFiles
-from depalma.model.each_file import own_paths
+from depalma.model.data.checkpoints import INHERITED, RankFiles
+from depalma.model.data.each_file import own_paths
+from depalma.model.data.manifests import Manifest
+from depalma.model.data.path_claims import below, data_paths, is_within, start_of
 from depalma.model.jobs import JobSpec, checkpoint_dependency, trees_of
-from depalma.model.manifests import Manifest
-from depalma.model.path_claims import below, data_paths, is_within, start_of
 
 log = logging.getLogger(__name__)
 

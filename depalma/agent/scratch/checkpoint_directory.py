@@ -19,11 +19,11 @@ from depalma.agent.directory.agent_directory import opened_directory
 from depalma.agent.monitor.stray_files import SCRATCH_NAME
 from depalma.agent.scratch import content_hashes
 from depalma.agent.scratch.scratch_layout import leads_out
+from depalma.common.files import sparse, task_files
+from depalma.common.files.task_files import Hashes
+from depalma.common.files.walker import Found
 from depalma.errors import ArchiveError, CheckpointFailed
-from depalma.files import sparse, task_files
-from depalma.files.task_files import Hashes
-from depalma.files.walker import Found
-from depalma.model.checkpoints import OUTPUTS_DIRECTORY
+from depalma.model.data.checkpoints import OUTPUTS_DIRECTORY
 
 
 class FileState(NamedTuple):

@@ -10,10 +10,10 @@ import os
 import stat
 from collections.abc import Iterable
 
-from depalma.files import walker
-from depalma.files.sparse import FileData
-from depalma.files.task_files import Hashes, hash_of
-from depalma.files.walker import Found
+from depalma.common.files import walker
+from depalma.common.files.sparse import FileData
+from depalma.common.files.task_files import Hashes, hash_of
+from depalma.common.files.walker import Found
 
 
 def of_files(entries: Iterable[Found]) -> Hashes:

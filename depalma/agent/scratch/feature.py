@@ -11,8 +11,8 @@ from depalma.agent.launch.plan import LaunchPlan, Process, Role
 from depalma.agent.scratch.needs import StagedFilesNeed
 from depalma.agent.workers.argument_files import read_item
 from depalma.model.jobs import JOB_SLOT, has_staged_files
-from depalma.model.protocol import Assignment
-from depalma.model.typed_commands import argv_of, with_typed_words
+from depalma.model.protocols.agents import Assignment
+from depalma.model.submission.typed_commands import argv_of, with_typed_words
 
 
 class FilesFeature(Feature):

@@ -6,9 +6,9 @@ import errno
 
 from depalma.agent.blobs.blob_transfer import BlobLost
 from depalma.agent.scratch.left_file_fetcher import HostAway
-from depalma.blob_files.errors import NoRoom
-from depalma.model import faults
-from depalma.model.faults import Fault
+from depalma.common.blob_files.errors import NoRoom
+from depalma.model.attempts import faults
+from depalma.model.attempts.faults import Fault
 
 
 def fault_of(error: BaseException, digest: str) -> Fault:

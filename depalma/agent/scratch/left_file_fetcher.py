@@ -10,10 +10,10 @@ import msgspec
 
 from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable
 from depalma.agent.blobs.trees import FETCH_FOR_S
-from depalma.blob_files.errors import BadBlob, UnknownBlob
+from depalma.common.blob_files.errors import BadBlob, UnknownBlob
 from depalma.errors import ArchiveError
-from depalma.model.blob_protocol import FILES_GONE, HOST_AWAY, NOT_PACKED, PACKED_FOR_S, LeftFilesWanted, Packed
-from depalma.model.protocol import JobOutput
+from depalma.model.protocols.agents import JobOutput
+from depalma.model.protocols.blobs import FILES_GONE, HOST_AWAY, NOT_PACKED, PACKED_FOR_S, LeftFilesWanted, Packed
 
 _PAUSE_S = 0.25
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from depalma.agent.core.needs import Need
 from depalma.model import AttemptRef
 from depalma.model.jobs import has_staged_files
-from depalma.model.protocol import Assignment, JobTemplate
+from depalma.model.protocols.agents import Assignment, JobTemplate
 
 
 class StagedFilesNeed(Need, frozen=True):

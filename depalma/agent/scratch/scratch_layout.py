@@ -17,12 +17,12 @@ from msgspec import Struct
 
 from depalma.agent.directory.agent_directory import remove_recursively
 from depalma.agent.hub import cache as hub_cache
+from depalma.common.files import links, merging, task_files, walker
+from depalma.common.files.writer import copy_project
 from depalma.errors import ArchiveError
-from depalma.files import links, merging, task_files, walker
-from depalma.files.writer import copy_project
-from depalma.model.path_claims import OWN_DIRECTORY, below, paths_down_to
-from depalma.model.protocol import JobOutput
-from depalma.model.task_parts import Part
+from depalma.model.data.path_claims import OWN_DIRECTORY, below, paths_down_to
+from depalma.model.data.task_parts import Part
+from depalma.model.protocols.agents import JobOutput
 
 
 class _Source(NamedTuple):

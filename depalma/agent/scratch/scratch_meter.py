@@ -9,7 +9,7 @@ from collections.abc import Callable
 from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.leftovers.leftover_files import disk_bytes_of
 from depalma.model import AttemptRef
-from depalma.model.working_directory import DirectoryReport
+from depalma.model.data.working_directory import DirectoryReport
 
 #: Younger attempts are not measured.
 _YOUNG_S = 1.0

@@ -40,12 +40,12 @@ from depalma.agent.scratch.checkpoint_directory import (
     modes_of,
 )
 from depalma.agent.scratch.scratch_layout import InputFiles, ScratchLayout, remove_entry, restore_links
-from depalma.files import merging, task_files, walker
-from depalma.files.task_files import Hashes
-from depalma.files.walker import Found
+from depalma.common.files import merging, task_files, walker
+from depalma.common.files.task_files import Hashes
+from depalma.common.files.walker import Found
 from depalma.model import AttemptRef
-from depalma.model.checkpoints import OUTPUTS_DIRECTORY
-from depalma.model.working_directory import DirectoryReport
+from depalma.model.data.checkpoints import OUTPUTS_DIRECTORY
+from depalma.model.data.working_directory import DirectoryReport
 
 #: The name, size, time of change and inode of a file. Most writes change one of them, and hashes show the others.
 _Version = tuple[str, int, int, int]

@@ -17,11 +17,11 @@ from depalma.agent.host.host_facts import printable
 from depalma.agent.output.output_tails import OutputTails
 from depalma.agent.scratch.fetch_faults import fault_of
 from depalma.agent.scratch.staging import StagingDirectory
+from depalma.common.files.task_files import NotWritten
 from depalma.errors import ArchiveError, DepalmaError
-from depalma.files.task_files import NotWritten
 from depalma.model import AttemptRef, Payload
-from depalma.model.digests import is_chunked
-from depalma.model.faults import Fault
+from depalma.model.attempts.faults import Fault
+from depalma.model.data.digests import is_chunked
 
 log = logging.getLogger(__name__)
 

@@ -7,11 +7,11 @@ import sys
 
 import depalma
 from depalma.agent.images import tools
-from depalma.model.ssh import SCP_IN_BOTH, SCP_IN_HOME, SCP_IN_TASK
+from depalma.model.protocols.ssh import SCP_IN_BOTH, SCP_IN_HOME, SCP_IN_TASK
 
 
 def server_command(scp_place: str = "", *, in_image: bool = False) -> tuple[str, ...]:
-    """Returns the command line. `scp_place` is what the client says of the paths of scp (`model/ssh.py`)."""
+    """Returns the command line. `scp_place` is what the client says of the paths of scp (`model/protocols/ssh.py`)."""
     place = scp_place if scp_place in (SCP_IN_HOME, SCP_IN_TASK, SCP_IN_BOTH) else ""
     serve = f"from depalma.agent.ssh.server import main; main({place!r})"
     if in_image:

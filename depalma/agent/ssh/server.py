@@ -16,8 +16,8 @@ from typing import BinaryIO, cast
 import asyncssh
 
 from depalma.agent.ssh.sessions import CHUNK_BYTES, Session, run_session
-from depalma.model.in_task import JOB_IMAGE
-from depalma.model.ssh import SCP_IN_BOTH, SCP_IN_HOME
+from depalma.model.attempts.in_task import JOB_IMAGE
+from depalma.model.protocols.ssh import SCP_IN_BOTH, SCP_IN_HOME
 
 #: OpenSSH would choose ChaCha20, which costs asyncssh much more for each packet.
 _CIPHERS = ("aes128-gcm@openssh.com", "aes256-gcm@openssh.com")

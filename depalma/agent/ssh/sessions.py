@@ -15,7 +15,7 @@ from pathlib import Path
 
 import asyncssh
 
-from depalma.model.shell_variables import DEFINE_EXEC, EXEC
+from depalma.model.attempts.shell_variables import DEFINE_EXEC, EXEC
 
 CHUNK_BYTES = 256 * 1024
 _CANNOT_START = 126

@@ -23,7 +23,7 @@ import time
 from typing import NoReturn
 
 SCROLLBACK_BYTES = 256 * 1024
-ENDED, DETACHED, DISPLACED, DETACH = 0, 3, 4, b"\xffdetach"  #: as in model/terminals.py
+ENDED, DETACHED, DISPLACED, DETACH = 0, 3, 4, b"\xffdetach"  #: as in model/protocols/terminals.py
 _READ_BYTES = 64 * 1024
 _FIRST_VIEWER_WITHIN_S = 120.0
 _VIEWER_ANSWERS_S = 5.0

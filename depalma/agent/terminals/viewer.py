@@ -15,7 +15,7 @@ _SERVER_STARTS_WITHIN_S = 30.0
 
 
 def main(path: str) -> int:
-    """Lends this terminal to the server at `path`, and exits with the server's code (model/terminals.py)."""
+    """Lends this terminal to the server at `path`, and exits with the server's code (model/protocols/terminals.py)."""
     os.chdir(os.path.dirname(path))  # the path of a socket must be short
     give_up_s = time.monotonic() + _SERVER_STARTS_WITHIN_S
     with socket.socket(socket.AF_UNIX) as server:

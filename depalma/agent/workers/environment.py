@@ -6,7 +6,7 @@ import os
 from collections.abc import Mapping
 from os import environb  # by name, because a task may patch the module
 
-from depalma.own_variables import given_to_worker
+from depalma.common.own_variables import given_to_worker
 
 
 class Environment:

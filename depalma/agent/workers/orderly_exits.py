@@ -13,8 +13,8 @@ from pathlib import Path
 from depalma.agent.monitor import messages as msg
 from depalma.agent.sandboxes.monitor_router import MonitorRouter
 from depalma.agent.workers.worker_handle import WorkerHandle
-from depalma.model.kept_state import EXIT_AT_AGENT_STOP_S, exit_limit_s, keeps_state
-from depalma.model.protocol import EndPrivateWorkers, PrivateWorkersEnded
+from depalma.model.attempts.kept_workers import EXIT_AT_AGENT_STOP_S, exit_limit_s, keeps_state
+from depalma.model.protocols.agents import EndPrivateWorkers, PrivateWorkersEnded
 
 log = logging.getLogger(__name__)
 

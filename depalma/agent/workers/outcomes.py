@@ -8,7 +8,7 @@ from contextlib import suppress
 from os import getpid, urandom  # by name: a task may patch the module
 
 from depalma.agent.workers.messages import Outcome
-from depalma.model.in_task import OUTPUT_NOT_WRITTEN
+from depalma.model.attempts.in_task import OUTPUT_NOT_WRITTEN
 from depalma.shipping import results
 
 _INLINE_BYTES = 4096  # = model.INLINE_LIMIT_BYTES, which would cost an import of msgspec

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import PurePath
 
 from depalma.agent.workers.project_copy import PAST_NS, Version, entries_of, version_of
-from depalma.files.globs import matches
+from depalma.common.files.globs import matches
 
 #: SQLite makes these beside a database when that is first used, and needs them as long as it is open.
 _COMPANIONS = ("-wal", "-shm")

@@ -11,10 +11,10 @@ from collections.abc import Container, Mapping
 from time import process_time
 from typing import TYPE_CHECKING
 
-from depalma.model.in_task import JOB_PROJECT
+from depalma.model.attempts.in_task import JOB_PROJECT
 
 if TYPE_CHECKING:
-    from depalma.files.walker import Found
+    from depalma.common.files.walker import Found
 
 #: The variable that names the host's copy of a project snapshot.
 SOURCE_TREE = "DEPALMA_SOURCE_TREE"
@@ -69,7 +69,7 @@ class ProjectCopy:
 
     def _restore(self, entries: Mapping[str, Found]) -> None:
         """Copies entries from the project snapshot again, and resets the time by which `clean` notices new files."""
-        from depalma.files.writer import copy_project
+        from depalma.common.files.writer import copy_project
 
         if entries:
             # The directories are listed too, so that they get their modes and times back.
@@ -82,7 +82,7 @@ class ProjectCopy:
 
 def entries_of(directory: str) -> dict[str, Found]:
     """Returns all that is below a directory, by name, except compiled modules."""
-    from depalma.files.walker import walk
+    from depalma.common.files.walker import walk
 
     return {found.name: found for found in walk(directory, lambda name, _: os.path.basename(name) == "__pycache__")}
 

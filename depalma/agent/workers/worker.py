@@ -46,9 +46,9 @@ from depalma.agent.workers.output_pipes import WorkerOutput, prepare_streams
 from depalma.agent.workers.project_copy import SOURCE_TREE, ProjectCopy
 from depalma.agent.workers.usage import UsageMeter
 from depalma.agent.workers.worker_job import WorkerJob
-from depalma.model.function_names import find
-from depalma.model.hash_seeds import DEFAULT_OF_WORKERS, HASH_SEED
-from depalma.model.in_task import CHECKPOINT_VARIABLE
+from depalma.model.attempts.hash_seeds import DEFAULT_OF_WORKERS, HASH_SEED
+from depalma.model.attempts.in_task import CHECKPOINT_VARIABLE
+from depalma.model.software.function_names import find
 from depalma.shipping import (
     coroutines,
     loading,
@@ -290,7 +290,7 @@ class Worker:
         preparation.watch = partial(self._preparing, task)
         try:
             value = self._call(task)
-            if clients := sys.modules.get("depalma.client.lifetime"):
+            if clients := sys.modules.get("depalma.client.process.lifetime"):
                 clients.send_all()  # what the task has submitted and not waited for
             return outcomes.pack(self.root, *results.dump_pieces(value))
         except BaseException as problem:  # SystemExit too: it ends the task, not the worker
@@ -298,7 +298,7 @@ class Worker:
                 os._exit(1)
             return self._failure(problem)._replace(system_exit=outcomes.exit_code_of(problem))
         finally:
-            if clients := sys.modules.get("depalma.client.lifetime"):
+            if clients := sys.modules.get("depalma.client.process.lifetime"):
                 clients.end_call()
             reporting = sys.modules.get("depalma.client.reporting")
             if reporting is not None:

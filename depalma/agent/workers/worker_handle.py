@@ -20,9 +20,9 @@ from depalma.agent.workers.messages import MESSAGE_BYTES, Outcome, WorkerTask
 from depalma.agent.workers.output_pipes import SUFFIXES
 from depalma.agent.workers.output_reader import OutputReader
 from depalma.model import AttemptRef, Payload, Report
-from depalma.model.kept_state import exit_limit_s
-from depalma.model.output_tail import OutputTail
-from depalma.model.working_directory import DirectoryReport
+from depalma.model.attempts.kept_workers import exit_limit_s
+from depalma.model.data.working_directory import DirectoryReport
+from depalma.model.output.tail import OutputTail
 
 _BUFFER_BYTES = 1024 * 1024
 #: Where answers are read to: `recv` may map and unmap so much for each.

@@ -11,11 +11,11 @@ from typing import Any
 from depalma.agent.monitor.same_directory import is_shared
 from depalma.agent.workers.messages import CALLER_PYTHON
 from depalma.agent.workers.project_copy import SOURCE_TREE
-from depalma.model.function_names import find
-from depalma.model.in_task import CHECKPOINT_VARIABLE, HIDES_POSITION
+from depalma.model.attempts.in_task import CHECKPOINT_VARIABLE, HIDES_POSITION
+from depalma.model.software.function_names import find
 from depalma.shipping import loaded_functions, loading, results
 
-#: As in model/submit_directory.py, which workers do not import.
+#: As in model/data/submit_directory.py, which workers do not import.
 _SUBMIT_DIR_ID, _SUBMIT_UMASK = "DEPALMA_SUBMIT_DIR_ID", "DEPALMA_SUBMIT_UMASK"
 
 

@@ -16,17 +16,17 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from concurrent.futures import Future
 from typing import Any
 
-from depalma import back_off
 from depalma.client import api_call
 from depalma.client.forwarding.target import ENDED, Target
 from depalma.client.http.connections import ConnectionPool
-from depalma.client.resuming import TRIES, ExecNotStarted, connected
+from depalma.client.sessions.resuming import TRIES, ExecNotStarted, connected
+from depalma.common import back_off
+from depalma.common.streams import tcp
+from depalma.common.streams.channels import LAST_ANSWERS_S, MAX_CHANNELS, Channel, ChannelError, Channels
+from depalma.common.streams.stream import Stream
 from depalma.errors import DepalmaError, Rejected
-from depalma.model.stream_protocol import INTERACTIVE_PATIENCE_S
-from depalma.model.views import ExecGranted
-from depalma.streams import tcp
-from depalma.streams.channels import LAST_ANSWERS_S, MAX_CHANNELS, Channel, ChannelError, Channels
-from depalma.streams.stream import Stream
+from depalma.model.api.views import ExecGranted
+from depalma.model.protocols.streams import INTERACTIVE_PATIENCE_S
 
 LOOPBACK = "127.0.0.1"
 #: So long a new connection waits for a task that is moving, or for a server that is starting.

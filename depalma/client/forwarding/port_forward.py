@@ -12,11 +12,11 @@ from depalma.client.api_call import ApiCall
 from depalma.client.core import ClientCore
 from depalma.client.forwarding.forwarder import LOOPBACK, Forwarder, LocalPort, Observer
 from depalma.client.forwarding.target import Target
-from depalma.client.job_fields import bad_option
 from depalma.client.methods.jobs import HasId, ids_of
+from depalma.client.submission.job_fields import bad_option
 from depalma.errors import DepalmaError
-from depalma.model.ports import HIGHEST_PORT
-from depalma.model.views import ExecGranted
+from depalma.model.api.views import ExecGranted
+from depalma.model.attempts.ports import HIGHEST_PORT
 
 log = logging.getLogger(__name__)
 

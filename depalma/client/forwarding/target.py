@@ -5,18 +5,18 @@ from __future__ import annotations
 import os
 from typing import NamedTuple
 
-from depalma.client import calls
 from depalma.client.api_call import ApiCall
+from depalma.client.connecting.login import login_name
 from depalma.client.decoding import decoded
-from depalma.client.exec import ask_tunnel
-from depalma.client.login import login_name
+from depalma.client.jobs import calls
 from depalma.client.methods.users import UsersMethods
 from depalma.client.routes import jobs as job_routes
+from depalma.client.sessions.exec import ask_tunnel
 from depalma.errors import Rejected
 from depalma.model import FINAL_STATES, JobView, TaskView
-from depalma.model.in_task import JOB_USER
-from depalma.model.ports import port_number
-from depalma.model.views import ExecGranted
+from depalma.model.api.views import ExecGranted
+from depalma.model.attempts.in_task import JOB_USER
+from depalma.model.attempts.ports import port_number
 
 #: The code of the refusal for a job or task that will not run again.
 ENDED = "job_ended"

@@ -16,11 +16,11 @@ from urllib.parse import urlsplit
 from depalma.client.http import sockets
 from depalma.client.http.response import HttpResponse
 from depalma.client.http.transport import Endpoints, Exchange, Request, Response, SendTo, Wait
+from depalma.common.security.pinned import context_trusting
 from depalma.errors import ConfigError, DepalmaError, NoLeader
-from depalma.security.pinned import context_trusting
 
 if TYPE_CHECKING:
-    from depalma.security.trust import Trust
+    from depalma.common.security.trust import Trust
 
 NEEDS_CA = (
     "https needs the certificate of the cluster's CA: give ca=… or --ca, or set DEPALMA_CA (behind a proxy that ends "

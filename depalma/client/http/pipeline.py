@@ -15,9 +15,9 @@ from collections.abc import Iterator
 from depalma.client.http.connections import HttpConnection
 from depalma.client.http.transport import ATTEMPT_S, Connections
 from depalma.errors import DepalmaError
-from depalma.model.blob_protocol import POLL_S, Introduction
-from depalma.model.digests import BadBlob
-from depalma.model.http_headers import USER_AGENT
+from depalma.model.data.digests import BadBlob
+from depalma.model.protocols.blobs import POLL_S, Introduction
+from depalma.model.protocols.http_headers import USER_AGENT
 
 #: A machine that moves no byte for this long is given up.
 _STANDSTILL_S = ATTEMPT_S + POLL_S

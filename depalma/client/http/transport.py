@@ -20,14 +20,14 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from urllib.parse import quote, urlencode
 
-from depalma.back_off import pauses
-from depalma.client.login import expiry_warning, log_warning, logins
+from depalma.client.connecting.login import expiry_warning, log_warning, logins
+from depalma.common.back_off import pauses
 from depalma.errors import DepalmaError, HoldersSilent, NoLeader, Rejected
-from depalma.model.http_headers import LOGIN_HEADER, USER_AGENT
+from depalma.model.protocols.http_headers import LOGIN_HEADER, USER_AGENT
 from depalma.upgrades.previous_masters import is_earlier_master, with_versions
 
 if TYPE_CHECKING:
-    from depalma.security.trust import Trust
+    from depalma.common.security.trust import Trust
 
 JSON = "application/json"
 MSGPACK = "application/msgpack"

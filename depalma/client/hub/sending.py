@@ -22,22 +22,22 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.client.api_call import ApiCall
-from depalma.client.progress_bar import TransferBar
+from depalma.client.output.progress_bar import TransferBar
 from depalma.client.project import indexes
 from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.uv_files import machine_settings
 from depalma.client.routes import blobs, data_sets
-from depalma.client.trees import upload_packed
+from depalma.client.transfers.trees import upload_packed
+from depalma.common.files import hub_listing, walker
+from depalma.common.files.hub_listing import ListedFile
+from depalma.common.files.package_files import uv_program
+from depalma.common.files.tree_packing import TreePacker
 from depalma.errors import ArchiveError, ConfigError, Rejected
-from depalma.files import hub_listing, walker
-from depalma.files.hub_listing import ListedFile
-from depalma.files.package_files import uv_program
-from depalma.files.tree_packing import TreePacker
-from depalma.model.amounts import counted, size_text
-from depalma.model.digests import is_digest
-from depalma.model.hub import JOB_REPOSITORIES, HubPin, Repository, readings_of, repository_of
+from depalma.model.attempts.ports import ALL_USERS
+from depalma.model.data.digests import is_digest
+from depalma.model.data.hub import JOB_REPOSITORIES, HubPin, Repository, readings_of, repository_of
 from depalma.model.jobs import DataVersion, Payload
-from depalma.model.ports import ALL_USERS
+from depalma.model.text.amounts import counted, size_text
 
 Tell = Callable[[str], None]
 

@@ -12,13 +12,13 @@ import msgspec
 from msgspec import Struct
 
 from depalma.client.api_call import ApiCall, api_method
-from depalma.client.calls import SLICE_S
 from depalma.client.decoding import decoded, decoded_rows
 from depalma.client.http.transport import JSON, Request, with_query
-from depalma.client.job_fields import several
+from depalma.client.jobs.calls import SLICE_S
 from depalma.client.routes import code as code_routes
 from depalma.client.routes import masters as master_routes
-from depalma.files import whole_files
+from depalma.client.submission.job_fields import several
+from depalma.common.files import whole_files
 from depalma.model import CodeView, MasterView
 
 
@@ -107,8 +107,8 @@ def packed_code(
 
     Returns its name, its kind, its archive, and its checked requirements. Errors: ArchiveError, BadRequirements.
     """
-    from depalma.files.archive import pack
-    from depalma.model.requirements import as_sent, check
+    from depalma.common.files.archive import pack
+    from depalma.model.software.requirements import as_sent, check
 
     needs = b"" if requirements is None else as_sent(whole_files.read(requirements), str(requirements))
     if requirements is not None:
@@ -121,7 +121,7 @@ def add_code(name: str, kind: str, archive: bytes, requirements: bytes, timeout_
 
     `missing` in the result names the hosts that do not have the entry by then.
     """
-    from depalma.client import code_log  # loads the hash library
+    from depalma.client.transfers import code_log  # loads the hash library
 
     index = yield from code_log.add(name, kind, archive, requirements)
     return (yield from _acknowledged(index, timeout_s))

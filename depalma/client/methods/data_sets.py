@@ -9,12 +9,12 @@ from pathlib import Path
 from depalma.client import functions
 from depalma.client.api_call import ApiCall, api_method, file_method
 from depalma.client.decoding import decoded_rows
-from depalma.client.job_fields import user_names
-from depalma.client.job_inputs import is_job_or_task, names_job
-from depalma.client.named_jobs import find_task
+from depalma.client.jobs.named_jobs import find_task
 from depalma.client.routes import data_sets as routes
-from depalma.client.uploads import upload_attachments
-from depalma.model.data_sets import DataSetAdded, DataSetView
+from depalma.client.submission.job_fields import user_names
+from depalma.client.submission.job_inputs import is_job_or_task, names_job
+from depalma.client.transfers.attachments import upload_attachments
+from depalma.model.data.data_sets import DataSetAdded, DataSetView
 from depalma.shipping.stored_value import StoredValue
 
 
@@ -51,7 +51,7 @@ class DataSetMethods:
         Only what the cluster lacks is sent, also after an interruption. `progress` shows a bar on stderr; the default
         is to show one at a terminal. Errors: ArchiveError or OSError that names a file; Rejected.
         """
-        from depalma.client import data_sets
+        from depalma.client.transfers import data_sets
 
         if names_job(directory):
             source = str(directory).partition(":")[2]
@@ -67,7 +67,7 @@ class DataSetMethods:
 
         After an interruption, the same call resumes. Errors: FileExistsError, Rejected (unknown_data).
         """
-        from depalma.client import data_sets
+        from depalma.client.transfers import data_sets
 
         target = Path(directory).expanduser()
         yield from data_sets.get(name, target, progress)

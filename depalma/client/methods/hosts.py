@@ -7,17 +7,17 @@ from collections.abc import Mapping, Sequence
 from typing import Any, TypedDict, Unpack
 
 from depalma.client.api_call import ApiCall, api_method
-from depalma.client.calls import SLICE_S
 from depalma.client.decoding import decoded, decoded_rows
-from depalma.client.display import log_warnings
-from depalma.client.job_fields import texts
+from depalma.client.jobs.calls import SLICE_S
+from depalma.client.output.notebook_display import log_warnings
 from depalma.client.routes import gpus as gpu_routes
 from depalma.client.routes import groups as group_routes
 from depalma.client.routes import hosts as host_routes
 from depalma.client.routes import load as load_routes
+from depalma.client.submission.job_fields import texts
 from depalma.model import HostView
-from depalma.model.cards import GpuView
-from depalma.model.views import GroupView, HostLoad, HostRemoval, Processes
+from depalma.model.api.views import GroupView, HostLoad, HostRemoval, Processes
+from depalma.model.machines.gpus import GpuView
 
 
 class HostOptions(TypedDict, total=False):

@@ -10,25 +10,28 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, Unpack
 
-from depalma.client import calls, display, job_changes, specs, submitting
 from depalma.client.api_call import ApiCall, api_method, file_method
+from depalma.client.connecting.login import login_name
 from depalma.client.decoding import decoded, decoded_rows
-from depalma.client.job_fields import bad_option, several, texts
-from depalma.client.job_results import JobResults
-from depalma.client.login import login_name
-from depalma.client.named_jobs import find_job, find_task
+from depalma.client.jobs import calls
+from depalma.client.jobs import changes as job_changes
+from depalma.client.jobs.named_jobs import find_job, find_task
+from depalma.client.jobs.ranking import fetch_ranking, flat_table
 from depalma.client.options import ChangeOptions
-from depalma.client.ranking import fetch_ranking, flat_table
+from depalma.client.output import notebook_display as display
+from depalma.client.output.task_output import OutputFollower, Search, read_text
+from depalma.client.results.job_results import JobResults
 from depalma.client.routes import job_control, job_reports, previews
 from depalma.client.routes import jobs as job_routes
 from depalma.client.routes import schedules as schedule_routes
-from depalma.client.task_output import OutputFollower, Search, read_text
+from depalma.client.submission import specs, submitting
+from depalma.client.submission.job_fields import bad_option, several, texts
 from depalma.model import FINAL_STATES, JobView, ScheduleView, TaskView
-from depalma.model.job_names import is_job_name
-from depalma.model.previews import Preview
-from depalma.model.progress import JobCurves, Sweep, TaskProgress
-from depalma.model.storage import JobsRemoved
-from depalma.model.wire import TaskResult
+from depalma.model.api.previews import Preview
+from depalma.model.data.storage import JobsRemoved
+from depalma.model.output.progress import JobCurves, Sweep, TaskProgress
+from depalma.model.protocols.results import TaskResult
+from depalma.model.submission.job_names import is_job_name
 
 if TYPE_CHECKING:
     from depalma.client.core import ClientCore
@@ -242,7 +245,7 @@ class JobHandleMethods:
         `directory` must be new or empty, unless `force` lets files be replaced. The default is a temporary one.
         Errors: Rejected (no_result if the job has no code, output_gone), ArchiveError, FileExistsError.
         """
-        from depalma.client.job_code import fetch_code  # loads tarfile
+        from depalma.client.transfers.job_code import fetch_code  # loads tarfile
 
         return (yield from fetch_code(self.id, directory, force=force))
 
@@ -265,7 +268,7 @@ class JobHandleMethods:
         different files of one name.
         Errors: Rejected (no_outputs, log_unavailable), ArchiveError, FileExistsError.
         """
-        from depalma.client import result_files  # loads tarfile
+        from depalma.client.transfers import result_files  # loads tarfile
 
         if merge:
             if index is not None or attempt is not None:
@@ -295,7 +298,7 @@ class JobHandleMethods:
         `directory` must be new or empty, unless `force` allows replacing its files.
         Errors: Rejected (no_checkpoint), ArchiveError, FileExistsError.
         """
-        from depalma.client.task_archives import fetch_checkpoint  # loads tarfile
+        from depalma.client.transfers.task_archives import fetch_checkpoint  # loads tarfile
 
         if index is None:
             index, _ = yield from self._indices()

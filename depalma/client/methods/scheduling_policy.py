@@ -7,15 +7,15 @@ from typing import Unpack
 
 import msgspec
 
-from depalma.client import specs
 from depalma.client.api_call import ApiCall, api_method
 from depalma.client.decoding import decoded
 from depalma.client.routes import scheduling_policy as policy_routes
 from depalma.client.routes import storage as storage_routes
 from depalma.client.routes import submissions
-from depalma.client.specs import JobOptions
-from depalma.model.cluster_views import OrderView, TrialView
-from depalma.model.storage import StorageView
+from depalma.client.submission import specs
+from depalma.client.submission.specs import JobOptions
+from depalma.model.api.cluster_views import OrderView, TrialView
+from depalma.model.data.storage import StorageView
 
 
 class SchedulingPolicyMethods:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from depalma.client.api_call import ApiCall, api_method
+from depalma.client.connecting.login import log_warning
 from depalma.client.decoding import decoded, decoded_rows
-from depalma.client.job_fields import texts
-from depalma.client.login import log_warning
 from depalma.client.routes import hosts as host_routes
 from depalma.client.routes import users as user_routes
+from depalma.client.submission.job_fields import texts
 from depalma.model import HostView
-from depalma.model.users import VALID_S, AuditView, Identity, NewToken, UserRemoval, UserView
+from depalma.model.api.users import VALID_S, AuditView, Identity, NewToken, UserRemoval, UserView
 
 
 class UsersMethods:

@@ -7,10 +7,10 @@ from typing import Any, TypedDict, Unpack
 
 from depalma.client.api_call import ApiCall, api_method
 from depalma.client.decoding import decoded, decoded_rows
-from depalma.client.job_fields import texts
 from depalma.client.routes import webhooks as webhook_routes
+from depalma.client.submission.job_fields import texts
 from depalma.model import WebhookView
-from depalma.model.views import WebhookSaved
+from depalma.model.api.views import WebhookSaved
 
 
 class WebhookOptions(TypedDict, total=False):

@@ -18,10 +18,10 @@ from msgspec import Struct
 
 from depalma.client.project.project_snapshot import ProjectSnapshot, files_of_package, git_references, tracked_files
 from depalma.client.project.request import ProjectError, ProjectRequest, parse_toml
-from depalma.files.durable import replace_file
-from depalma.model import saved_text
-from depalma.model.environments import ClusterNeeds
-from depalma.model.projects import COMPILED_SUFFIXES, Environment
+from depalma.common.files.durable import replace_file
+from depalma.model.software.environments import ClusterNeeds
+from depalma.model.software.projects import COMPILED_SUFFIXES, Environment
+from depalma.model.text import saved_text
 
 _FORMAT = 6  #: Raise it when the same files would be resolved differently, so that old entries are not used.
 #: How the names of variables begin that can change a resolution.

@@ -17,7 +17,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from depalma.client.project.project_snapshot import ProjectSnapshot, files_of_package, left_out_line, repository_of
-from depalma.files.package_files import PackageProblem
+from depalma.common.files.package_files import PackageProblem
 
 #: Git and Cargo would write through links to these neighbours. `../build` is linked: bindings find their library there.
 _NOT_LINKED = frozenset({".git", "target"})

@@ -13,9 +13,9 @@ from msgspec.structs import replace
 
 from depalma.client import functions
 from depalma.client.api_call import ApiCall
-from depalma.client.image_packages import with_more_packages
-from depalma.client.login import log_warning
-from depalma.client.named_jobs import spare_sources
+from depalma.client.connecting.login import log_warning
+from depalma.client.jobs.named_jobs import spare_sources
+from depalma.client.project.image_packages import with_more_packages
 from depalma.client.project.request import (
     ProjectRequest,
     default_options,
@@ -28,11 +28,11 @@ from depalma.client.project.request import (
     request_in_image,
     request_of,
 )
-from depalma.client.specs import PreparedJob
-from depalma.client.submit_directory import host_cwd
+from depalma.client.submission.specs import PreparedJob
+from depalma.client.submission.submit_directory import host_cwd
 from depalma.errors import HostMismatch
-from depalma.model.images import ANY_PYTHON, IMAGE_PYTHON, Image, python_problem
 from depalma.model.jobs import Project
+from depalma.model.software.images import ANY_PYTHON, IMAGE_PYTHON, Image, python_problem
 from depalma.shipping.pickling import Packed
 
 if TYPE_CHECKING:
@@ -190,7 +190,7 @@ class ClientProjects:
         version = _local_version(request.image)
         is_current = version in (0, sent_version) and 0 <= time.time() - sent_at < _REFRESH_S
         if image is None or not (in_loop and is_current):
-            from depalma.client.images import ImageSender
+            from depalma.client.project.images import ImageSender
 
             samples = _samples_of(request)
             image = replace(ImageSender(self._cluster, run, self._tell).send(request), samples=samples)
@@ -286,7 +286,7 @@ def _with_image(prepared: PreparedJob, image: Image) -> PreparedJob:
 def _samples_of(request: ProjectRequest) -> dict[str, str]:
     if not request.packages:
         return {}
-    from depalma.client.image_package_check import samples_of
+    from depalma.client.project.image_package_check import samples_of
 
     return samples_of(request)
 

@@ -16,10 +16,10 @@ from packaging.utils import canonicalize_name
 from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.credentials import public_url
 from depalma.client.project.request import ProjectError
-from depalma.files import yaml_files
-from depalma.files.package_files import PackageProblem, run_tool
-from depalma.model.environments import Platform
-from depalma.model.projects import CondaPackage
+from depalma.common.files import yaml_files
+from depalma.common.files.package_files import PackageProblem, run_tool
+from depalma.model.software.environments import Platform
+from depalma.model.software.projects import CondaPackage
 
 #: Well-known packages that PyPI has under another name.
 _PYPI_NAMES = {"pytorch": "torch", "matplotlib-base": "matplotlib", "pytables": "tables", "msgpack-python": "msgpack"}

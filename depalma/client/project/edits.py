@@ -9,10 +9,10 @@ from pathlib import Path
 
 from depalma.client.api_call import ApiCall
 from depalma.client.project.project_snapshot import ProjectSnapshot
-from depalma.client.trees import open_index
-from depalma.files.tree_packing import TreePacker
-from depalma.files.trees import Entry, Kind
-from depalma.model.projects import OWN_PACKAGES
+from depalma.client.transfers.trees import open_index
+from depalma.common.files.tree_packing import TreePacker
+from depalma.common.files.trees import Entry, Kind
+from depalma.model.software.projects import OWN_PACKAGES
 
 
 def local_root(name: str) -> Path | None:

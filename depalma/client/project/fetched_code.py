@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 
 from depalma.client.project.request import ProjectError
-from depalma.model.projects import FETCHED_LOCK
+from depalma.model.software.projects import FETCHED_LOCK
 
 
 def fetched_around(directory: Path) -> Path | None:

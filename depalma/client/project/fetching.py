@@ -19,11 +19,11 @@ from depalma.client.project.lock import file_entries
 from depalma.client.project.request import ProjectError, ProjectRequest
 from depalma.client.project.uv_files import read_settings
 from depalma.client.project.uv_setup import UvSetup
-from depalma.files import package_downloads, package_files
-from depalma.files.package_builds import build_wheel
-from depalma.files.package_files import PackageFile, PackageProblem, Target
-from depalma.model.environments import ClusterNeeds, EnvironmentCheck, Platform, PlatformNeeds
-from depalma.model.projects import BuildSettings
+from depalma.common.files import package_downloads, package_files
+from depalma.common.files.package_builds import build_wheel
+from depalma.common.files.package_files import PackageFile, PackageProblem, Target
+from depalma.model.software.environments import ClusterNeeds, EnvironmentCheck, Platform, PlatformNeeds
+from depalma.model.software.projects import BuildSettings
 
 
 class Fetcher:

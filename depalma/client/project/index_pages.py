@@ -20,8 +20,8 @@ from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.credentials import Credentials, public_url, without_login
 from depalma.client.project.indexes import pip_setting
 from depalma.client.project.request import ProjectError
-from depalma.files.http_downloads import BadStatus, RequestFailed, Session
-from depalma.model.images import package_name
+from depalma.common.files.http_downloads import BadStatus, RequestFailed, Session
+from depalma.model.software.images import package_name
 
 _FILE_NAME = re.compile(r"(?P<package>[\w.-]+?)-(?P<version>[0-9][^-]*)(-.*\.whl|\.tar\.gz|\.zip)")
 

@@ -18,7 +18,7 @@ from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.credentials import with_login
 from depalma.client.project.managers.sources import pdm_sources, poetry_login
 from depalma.client.project.request import ProjectError, table_at
-from depalma.files.public_indexes import is_public, is_pypi, pypi_url
+from depalma.common.files.public_indexes import is_public, is_pypi, pypi_url
 
 #: Stands for PyPI where a tool searches that without naming its URL.
 _PYPI = ""

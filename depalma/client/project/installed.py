@@ -13,7 +13,7 @@ from packaging.utils import canonicalize_name
 
 from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.lock import path_of
-from depalma.files.package_files import run_tool
+from depalma.common.files.package_files import run_tool
 
 _DESCRIBE = "import json, sys; print(json.dumps([sys.version_info[1], sys.path[1:]]))"
 

@@ -25,10 +25,10 @@ from depalma.client.project.project_snapshot import ProjectSnapshot, files_of_pa
 from depalma.client.project.request import ProjectError, table_at
 from depalma.client.project.uv_setup import run_uv
 from depalma.client.project.workspace import pyproject_of
-from depalma.files.package_files import PackageProblem, run_tool
-from depalma.files.walker import walk
-from depalma.model.images import package_name
-from depalma.model.projects import BuildSettings
+from depalma.common.files.package_files import PackageProblem, run_tool
+from depalma.common.files.walker import walk
+from depalma.model.software.images import package_name
+from depalma.model.software.projects import BuildSettings
 
 _ARCHIVE_TIME = 10**9  #: Any fixed time will do, but wheels cannot hold one before 1980.
 _MODULE_SUFFIXES = (".py", ".so")

@@ -14,7 +14,7 @@ import tomli_w
 from packaging.utils import canonicalize_name
 
 from depalma.client.project.request import ProjectError, parse_toml
-from depalma.files.package_files import is_needed
+from depalma.common.files.package_files import is_needed
 
 #: A table of `[[packages]]`.
 Package = dict[str, Any]

@@ -14,14 +14,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 from depalma.client.project.request import ProjectError
-from depalma.files.globs import matches
-from depalma.files.names import parents_of
-from depalma.files.tree_packing import scan
-from depalma.files.walker import Found
-from depalma.model import saved_text
-from depalma.model.amounts import size_text
-from depalma.model.ignore_rules import IgnoreFile, checked_patterns
-from depalma.model.projects import FETCHED_LOCK, OWN_PACKAGES
+from depalma.common.files.globs import matches
+from depalma.common.files.names import parents_of
+from depalma.common.files.tree_packing import scan
+from depalma.common.files.walker import Found
+from depalma.model.data.ignore_rules import IgnoreFile, checked_patterns
+from depalma.model.software.projects import FETCHED_LOCK, OWN_PACKAGES
+from depalma.model.text import saved_text
+from depalma.model.text.amounts import size_text
 
 #: Each task of a command gets a copy, so more than this is a data set.
 MAX_BYTES = 256 << 20

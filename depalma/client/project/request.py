@@ -15,10 +15,10 @@ from typing import Any, NamedTuple
 import msgspec
 
 from depalma.errors import ConfigError
-from depalma.model import saved_text
-from depalma.model.images import FOREIGN_IMAGE_ENDINGS, IMAGE_PYTHON, Image, package_name
-from depalma.model.in_task import JOB_IMAGE, JOB_PROJECT
+from depalma.model.attempts.in_task import JOB_IMAGE, JOB_PROJECT
 from depalma.model.jobs import Project
+from depalma.model.software.images import FOREIGN_IMAGE_ENDINGS, IMAGE_PYTHON, Image, package_name
+from depalma.model.text import saved_text
 
 #: Instead of a directory: the packages of the caller's own environment.
 INSTALLED = "installed"

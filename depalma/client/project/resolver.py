@@ -52,12 +52,12 @@ from depalma.client.project.resolving_place import resolving_place
 from depalma.client.project.uv_files import PLACES_OF_PACKAGES, merged, read_settings
 from depalma.client.project.uv_setup import UvSetup, run_uv
 from depalma.client.project.workspace import members_of
+from depalma.common.files.package_files import PackageProblem, is_needed, run_tool, uv_program
+from depalma.common.files.public_indexes import is_pypi, is_pytorch_index
 from depalma.errors import ConfigError
-from depalma.files.package_files import PackageProblem, is_needed, run_tool, uv_program
-from depalma.files.public_indexes import is_pypi, is_pytorch_index
-from depalma.model.environments import Platform
-from depalma.model.images import is_address, package_name
-from depalma.model.projects import FETCHED_LOCK, CondaPackage, FetchedSettings, inline_metadata
+from depalma.model.software.environments import Platform
+from depalma.model.software.images import is_address, package_name
+from depalma.model.software.projects import FETCHED_LOCK, CondaPackage, FetchedSettings, inline_metadata
 
 _INCLUDED_FILE = (
     r"(?m)^\s*(?P<option>-r|-c|-f|--requirement|--constraint|--find-links)[ \t=]*(?P<name>\S.*?)(?:\s+#.*|[ \t]*)$"
@@ -118,7 +118,7 @@ class Resolver:
             around = read_settings(self._around, self.watched)
             self.uv_settings = {key: around[key] for key in around.keys() & {*PLACES_OF_PACKAGES, "pip", "sources"}}
         self.source = request.packages_from or self._find_source()  #: a file or INSTALLED; empty if there is none
-        self.source_name = os.path.basename(self.source)  #: for the user, and for `model/error_advice.py`
+        self.source_name = os.path.basename(self.source)  #: for the user, and for `model/output/error_advice.py`
 
     def packages(self) -> list[Package]:
         """Returns the packages of the project and those that were added. It also sets `python` and `conda`."""

@@ -20,9 +20,9 @@ from depalma.client.project.lock import Package, file_entries, lock_text
 from depalma.client.project.request import INSTALLED, ProjectError, ProjectRequest
 from depalma.client.project.resolver import Resolver
 from depalma.client.project.uv_setup import build_settings
-from depalma.files.package_files import PackageProblem
-from depalma.model.environments import Platform
-from depalma.model.projects import FETCHED_LOCK, OWN_PACKAGES, BuildSettings, CondaPackage, Environment
+from depalma.common.files.package_files import PackageProblem
+from depalma.model.software.environments import Platform
+from depalma.model.software.projects import FETCHED_LOCK, OWN_PACKAGES, BuildSettings, CondaPackage, Environment
 
 #: Without a lock, new releases are looked for after this time.
 _UNLOCKED_S = 86400.0

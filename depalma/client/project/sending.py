@@ -17,21 +17,21 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from depalma.client import blobs
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import JSON, Request
-from depalma.client.progress_bar import TransferBar
+from depalma.client.output.progress_bar import TransferBar
 from depalma.client.project.cache import CacheEntry, Delivery, OwnPackage, Resolution, cache_entry
 from depalma.client.project.fetched_code import check_is_sent
 from depalma.client.project.project_snapshot import ProjectSnapshot, chosen_files, git_facts, left_out_line
 from depalma.client.project.request import ProjectError, ProjectRequest
-from depalma.client.trees import upload_tree
+from depalma.client.transfers import blobs
+from depalma.client.transfers.trees import upload_tree
+from depalma.common.files.tree_packing import Purpose, scan
+from depalma.common.files.walker import Found, look_at, walk
 from depalma.errors import ArchiveError
-from depalma.files.tree_packing import Purpose, scan
-from depalma.files.walker import Found, look_at, walk
-from depalma.model.environments import ClusterNeeds, EnvironmentCheck, Platform
 from depalma.model.jobs import Payload, Project
-from depalma.model.projects import FETCHED_FILES, OWN_PACKAGES, PRODUCTS_LIST
+from depalma.model.software.environments import ClusterNeeds, EnvironmentCheck, Platform
+from depalma.model.software.projects import FETCHED_FILES, OWN_PACKAGES, PRODUCTS_LIST
 
 #: How long the client assumes that the hosts still reach the same package servers.
 _RECHECK_S = 300.0

@@ -21,9 +21,9 @@ from depalma.client.project.index_pages import IndexPages
 from depalma.client.project.indexes import Indexes
 from depalma.client.project.request import ProjectError, table_at
 from depalma.client.project.uv_files import machine_settings, merged, read_settings
-from depalma.files.package_files import is_needed, run_tool, uv_program
-from depalma.files.public_indexes import is_public, is_pypi, is_pytorch_index, pypi_url
-from depalma.model.projects import BuildSettings
+from depalma.common.files.package_files import is_needed, run_tool, uv_program
+from depalma.common.files.public_indexes import is_public, is_pypi, is_pytorch_index, pypi_url
+from depalma.model.software.projects import BuildSettings
 
 #: A project pins the uv of its developers. Ours changes no lock, and refuses one whose format it does not know.
 _PIN = "required-version"

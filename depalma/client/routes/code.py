@@ -1,11 +1,11 @@
-"""The routes of the code log. `client/code_log.py` uploads an archive and calls `add`."""
+"""The routes of the code log. `client/transfers/code_log.py` uploads an archive and calls `add`."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from depalma.client.login import login_name
+from depalma.client.connecting.login import login_name
 from depalma.client.routes.blobs import MakeBody, post_with_blobs
 from depalma.client.routes.plain import get, send
 

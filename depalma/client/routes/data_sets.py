@@ -1,4 +1,4 @@
-"""The routes of data sets. Their files travel as blobs (client/data_sets.py)."""
+"""The routes of data sets. Their files travel as blobs (client/transfers/data_sets.py)."""
 
 from __future__ import annotations
 

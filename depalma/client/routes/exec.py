@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from depalma.client.login import login_name
+from depalma.client.connecting.login import login_name
 from depalma.client.routes.plain import send
 
 if TYPE_CHECKING:

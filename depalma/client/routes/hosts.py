@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
+from depalma.client.connecting.login import login_name
 from depalma.client.http.transport import segment
-from depalma.client.login import login_name
 from depalma.client.routes.plain import get, send
 
 if TYPE_CHECKING:

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
         WorkersEndedJson,
     )
 
-#: `ANSWER_S` of model/submit_directory.py, which is slow to import.
+#: `ANSWER_S` of model/data/submit_directory.py, which is slow to import.
 _HOSTS_ANSWER_S = 10.0
 
 
@@ -92,7 +92,7 @@ def end_workers(job: int, hosts: Sequence[str], wait_s: float, *, kill_late: boo
 
 
 def results_request(body: bytes, *, stream: bool) -> Request:
-    """Returns the request for frames of results. `body` is a `ResultsRequest` (model/wire.py) as MessagePack."""
+    """Returns the request for frames of results. `body` is a `ResultsRequest` as MessagePack."""
     return Request("POST", "/v1/results", body, MSGPACK, accept=BYTES, stream=stream)
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from depalma.client.connecting.login import login_name
 from depalma.client.http.transport import segment
-from depalma.client.login import login_name
 from depalma.client.routes.plain import get, send
 
 if TYPE_CHECKING:

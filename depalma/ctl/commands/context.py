@@ -14,7 +14,7 @@ from depalma.ctl.command import SubGroup
 from depalma.ctl.render.output import Column, Row, show_rows, show_value
 from depalma.ctl.render.text_format import listed
 from depalma.ctl.session import CliSession
-from depalma.model.names import normalised
+from depalma.model.text.names import normalised
 
 _COLUMNS: Sequence[Column[Row]] = (
     Column("NAME", lambda row: row["name"]),
@@ -61,7 +61,7 @@ def context_add(
     session: CliSession, name: str, masters: str, token_file: str | None, ca: str | None, use: bool
 ) -> None:
     """Save a cluster under a name, or replace the one with that name."""
-    from depalma.client import context_file, contexts
+    from depalma.client.connecting import context_file, contexts
 
     token_path = str(Path(token_file).resolve()) if token_file else ""
     authority = str(Path(ca).resolve()) if ca else ""
@@ -80,7 +80,7 @@ def context_add(
 @click.pass_obj
 def context_use(session: CliSession, name: str) -> None:
     """Make a context the current one."""
-    from depalma.client import context_file
+    from depalma.client.connecting import context_file
 
     context_file.save(context_file.load().using(name))
     _show_changed(session, name, f"context {name} is current")
@@ -94,7 +94,7 @@ def context_rm(session: CliSession, name: str) -> None:
 
     The cluster and the token file are not changed.
     """
-    from depalma.client import context_file
+    from depalma.client.connecting import context_file
 
     context_file.save(context_file.load().removing(name))
     _show_changed(session, name, f"context {name} removed")
@@ -109,7 +109,7 @@ def context_ls(session: CliSession) -> None:
 
 def _rows() -> list[dict[str, Any]]:
     """Returns a row for each saved context, sorted by name."""
-    from depalma.client import context_file
+    from depalma.client.connecting import context_file
 
     known = context_file.load()
     return [

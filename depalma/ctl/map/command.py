@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 import click
 from msgspec.structs import replace
 
-from depalma.client.job_inputs import split_own_inputs
 from depalma.client.routes import hosts, jobs, submissions
+from depalma.client.submission.job_inputs import split_own_inputs
 from depalma.ctl import failures
 from depalma.ctl.command import PASS_THROUGH, CliCommand, command
-from depalma.ctl.commands.submit import announce
-from depalma.ctl.commands.wait import print_endings, wait_and_exit, watcher_for
+from depalma.ctl.commands.submission.submit import announce
+from depalma.ctl.commands.watching.wait import print_endings, wait_and_exit, watcher_for
 from depalma.ctl.interruptions import attending
 from depalma.ctl.map import joblog
 from depalma.ctl.map.halt import parse_halt
@@ -48,8 +48,8 @@ from depalma.ctl.spec.flags import OPTION_GROUPS, main_spec_options, spec_option
 from depalma.ctl.spec.job_options import payload_of
 from depalma.ctl.spec.post_job import post_job
 from depalma.model.jobs import Columns
-from depalma.model.map_rows import Row, argument_of
-from depalma.model.map_template import (
+from depalma.model.submission.map_rows import Row, argument_of
+from depalma.model.submission.map_template import (
     REPLACEMENT,
     Template,
     TemplateError,
@@ -59,7 +59,7 @@ from depalma.model.map_template import (
     unknown_names,
     with_positions,
 )
-from depalma.model.shell_lines import SHELL_CHARACTERS, is_argument
+from depalma.model.submission.shell_lines import SHELL_CHARACTERS, is_argument
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import TaskViewJson

@@ -24,8 +24,8 @@ from depalma.ctl.session import CliSession
 from depalma.ctl.spec.post_job import post_tasks
 from depalma.ctl.task_contents import with_contents
 from depalma.errors import Rejected
+from depalma.model.protocols.results import RETRIED, FrameReader, ResultsRequest, TaskResult
 from depalma.model.task_states import FINAL_STATES
-from depalma.model.wire import RETRIED, FrameReader, ResultsRequest, TaskResult
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson, TaskViewJson

@@ -12,17 +12,17 @@ from typing import NamedTuple
 
 import click
 
-from depalma.client.job_inputs import split_own_inputs
 from depalma.client.routes import jobs
+from depalma.client.submission.job_inputs import split_own_inputs
+from depalma.common.files import whole_files
 from depalma.ctl import ids
 from depalma.ctl.map.tables import Table, cut, from_csv
 from depalma.ctl.option_values import MAX_TASKS
 from depalma.ctl.session import CliSession
 from depalma.errors import ArchiveError
-from depalma.files import whole_files
-from depalma.model import saved_text
 from depalma.model.jobs import EachFile
-from depalma.model.map_rows import Row
+from depalma.model.submission.map_rows import Row
+from depalma.model.text import saved_text
 
 #: What stands before arguments, and before names of files of arguments; with `+`, linked to the source before.
 SEPARATORS = (":::", "::::", ":::+", "::::+")
@@ -177,7 +177,7 @@ def own_files_of(
     session: CliSession, entries: Sequence[str], rows: Sequence[Row], columns: int, *, upload: bool
 ) -> EachFile:
     """Returns what gives the tasks with these rows their local files. Errors: click.BadParameter."""
-    from depalma.client.own_files import pack_own_files, task_paths, upload_own_files
+    from depalma.client.transfers.own_files import pack_own_files, task_paths, upload_own_files
 
     try:
         paths, files = task_paths(entries, columns), pack_own_files(entries, rows)

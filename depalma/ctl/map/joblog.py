@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, BinaryIO
 
 import click
 
-from depalma.files import whole_files
+from depalma.common.files import whole_files
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import TaskViewJson

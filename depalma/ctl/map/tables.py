@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 import click
 
-from depalma.model.amounts import counted
-from depalma.model.map_rows import Row
-from depalma.model.map_template import COLUMN_NAME
+from depalma.model.submission.map_rows import Row
+from depalma.model.submission.map_template import COLUMN_NAME
+from depalma.model.text.amounts import counted
 
 _SEPARATORS = {",": "commas", ";": "semicolons", "\t": "tabs"}
 #: The header is sought among so many rows that are not empty.

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 import click
 
 from depalma.ctl.map.inputs import separator
-from depalma.model.map_template import REPLACEMENT
+from depalma.model.submission.map_template import REPLACEMENT
 
 
 def with_tag_told(ctx: click.Context, arguments: Sequence[str]) -> list[str]:

@@ -14,7 +14,7 @@ from depalma.client.project.request import default_options, layered, nearest_pro
 from depalma.client.routes import jobs
 from depalma.ctl import ids
 from depalma.ctl.command import command, refuse_other_options
-from depalma.ctl.commands.forward import task_of
+from depalma.ctl.commands.sessions.forward import task_of
 from depalma.ctl.failures import Failure
 from depalma.ctl.interruptions import attending, watching
 from depalma.ctl.notebook import on_host, write_back
@@ -25,7 +25,7 @@ from depalma.ctl.spec.job_options import build_spec, spare_input_jobs, stage_fil
 from depalma.ctl.spec.option_layers import combined, defaults_of
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.spec.project_options import given_options, image_of, pinned_data, project_errors, project_of
-from depalma.model.ports import NOTEBOOK_PORT, NOTEBOOK_TAG
+from depalma.model.attempts.ports import NOTEBOOK_PORT, NOTEBOOK_TAG
 
 _IDLE_S = 2 * 3600.0
 #: JupyterLab, and what `Client()` needs. The agent can lend the latter only to its own version of Python.

@@ -18,12 +18,13 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from depalma.client import api_call, exec, exec_session
+from depalma.client import api_call
 from depalma.client.forwarding.forwarder import Forwarder, LocalPort
 from depalma.client.forwarding.target import ENDED, Target
 from depalma.client.routes import jobs
-from depalma.client.task_archives import fetch_checkpoint
-from depalma.ctl.commands.ui import open_in_browser
+from depalma.client.sessions import exec, exec_session
+from depalma.client.transfers.task_archives import fetch_checkpoint
+from depalma.ctl.commands.watching.ui import open_in_browser
 from depalma.ctl.follow_output import follow_task
 from depalma.ctl.forwarding import Narrator
 from depalma.ctl.notebook import write_back
@@ -36,9 +37,9 @@ from depalma.ctl.render.working_directories import offer_of
 from depalma.ctl.session import CliSession
 from depalma.ctl.waiting import WaitingNotice
 from depalma.errors import DepalmaError, NoLeader, Rejected
-from depalma.model.ports import NOTEBOOK_PORT
+from depalma.model.api.views import ExecGranted
+from depalma.model.attempts.ports import NOTEBOOK_PORT
 from depalma.model.task_states import FINAL_STATES
-from depalma.model.views import ExecGranted
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import AskedJson, JobViewJson

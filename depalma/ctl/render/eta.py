@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeGuard
 import click
 
 from depalma.ctl.render.text_format import duration
-from depalma.model.amounts import percent_done
+from depalma.model.text.amounts import percent_done
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import AttemptViewJson, JobViewJson, RankedTaskJson, TaskViewJson

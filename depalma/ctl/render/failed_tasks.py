@@ -9,7 +9,7 @@ from depalma.client.routes import job_reports
 from depalma.client.routes import jobs as job_routes
 from depalma.ctl.render.text_format import clean, count, listed
 from depalma.ctl.session import CliSession
-from depalma.model.advice import retry_with_higher_limit
+from depalma.model.output.advice import retry_with_higher_limit
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import FailedTaskJson, FailureGroupJson, JobViewJson, TaskFailureJson

@@ -26,7 +26,7 @@ def asked_text(asked: AskedJson | AlternativeJson) -> str:
     gpus, model, memory_bytes = asked.get("gpus", 0), asked.get("gpu_model", ""), asked.get("gpu_memory_bytes", 0)
     if not (gpus or model or memory_bytes):
         return ""
-    from depalma.model.cards import CardFilter
+    from depalma.model.machines.gpus import CardFilter
 
     number = "1 GPU" if gpus in (0, 1) else f"{gpus:g} GPUs"
     return CardFilter(model, memory_bytes, shares=bool(memory_bytes) and not gpus).described(number)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from depalma.ctl.render import gpus
 from depalma.ctl.render.eta import progress_bar
 from depalma.ctl.render.text_format import count, duration, figures, listed, moment, size
-from depalma.model.ports import NOTEBOOK_PORT, NOTEBOOK_TAG
+from depalma.model.attempts.ports import NOTEBOOK_PORT, NOTEBOOK_TAG
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import (

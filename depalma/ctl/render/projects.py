@@ -57,7 +57,7 @@ def missing_module_notes(session: CliSession, job: JobViewJson) -> list[str]:
     if not modules or modules[-1].partition(".")[0] in sys.stdlib_module_names:
         return []
     from depalma.client.project.workspace import members_with
-    from depalma.model.error_advice import member_advice, module_advice
+    from depalma.model.output.error_advice import member_advice, module_advice
     from depalma.shipping.installed import requirement_for
 
     asked = job.get("asked") or session.run(job_routes.job(job["id"]))["asked"]

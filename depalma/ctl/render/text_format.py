@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
-from depalma.model.amounts import size_text
+from depalma.model.text.amounts import size_text
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import OutageJson

@@ -16,7 +16,7 @@ from rich.cells import cell_len, chop_cells, set_cell_size
 from rich.console import Group, RenderableType
 from rich.text import Text
 
-from depalma.ctl.commands.events import event_text
+from depalma.ctl.commands.watching.events import event_text
 from depalma.ctl.render.eta import estimate, filled_part, tasks_over
 from depalma.ctl.render.gpus import holders_text, states_text
 from depalma.ctl.render.job_details import reported_numbers

@@ -10,7 +10,7 @@ from depalma.client.routes import jobs as job_routes
 from depalma.ctl.render.projects import missing_module_notes
 from depalma.ctl.render.text_format import clean, count, listed, size
 from depalma.ctl.session import CliSession
-from depalma.model import error_advice
+from depalma.model.output import error_advice
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobDirectoriesJson, JobViewJson, LeftoverFilesJson, TaskViewJson
@@ -66,7 +66,7 @@ def offer_of(session: CliSession, task: TaskViewJson) -> str | None:
     left = task["left_files"]
     if not left or not left["names"]:
         return None
-    from depalma.client.host_files import Loss, loss_of
+    from depalma.client.transfers.host_files import Loss, loss_of
 
     loss = session.run(loss_of(task["id"]))
     advice = "" if loss is Loss.ALL else f"; get them with: depalmactl result {task['id']} --all --output DIR"
@@ -75,7 +75,7 @@ def offer_of(session: CliSession, task: TaskViewJson) -> str | None:
 
 def _file_notes(session: CliSession, job: int, directories: JobDirectoriesJson) -> list[str]:
     """Returns lines on the first task that has left files in its scratch directory, and how to fetch those files."""
-    from depalma.client.host_files import Loss, loss_of
+    from depalma.client.transfers.host_files import Loss, loss_of
 
     task, left = next(iter(directories["first_tasks"].items()))
     loss = session.run(loss_of(task))

@@ -9,7 +9,7 @@ import time
 
 from depalma.client.api_call import ApiCall, run
 from depalma.client.http.transport import JSON
-from depalma.client.job import JobHandle
+from depalma.client.jobs.handles import JobHandle
 from depalma.client.routes import submissions
 from depalma.client.routes.blobs import Body
 from depalma.ctl.render.text_format import count

@@ -20,7 +20,7 @@ from depalma.ctl.session import CliSession
 from depalma.errors import DepalmaError
 
 if TYPE_CHECKING:
-    from depalma.config import ClusterConfig
+    from depalma.common.config import ClusterConfig
     from depalma.ctl.selftest.context import Selftest
     from depalma.ctl.selftest.daemons import Daemons
 
@@ -92,9 +92,9 @@ def _connect_by(session: CliSession, file: Path) -> ClusterConfig:
 
     Daemons are killed on the file's machines, so the checks must observe that same cluster.
     """
-    from depalma import config as cluster_file
-    from depalma.client.contexts import resolve
-    from depalma.security.certificates import CA_FILE
+    from depalma.client.connecting.contexts import resolve
+    from depalma.common import config as cluster_file
+    from depalma.common.security.certificates import CA_FILE
 
     config = cluster_file.load(file)
     secrets = cluster_file.secrets_folder(file, config)

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any, Literal, NamedTuple
 
 from depalma.client.client import Client
-from depalma.client.job import JobHandle
+from depalma.client.jobs.handles import JobHandle
 from depalma.errors import DepalmaError
 from depalma.model import TaskView
 

@@ -8,13 +8,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Protocol
 
-from depalma.client import context_file
-from depalma.config import ClusterConfig
+from depalma.client.connecting import context_file
+from depalma.common.config import ClusterConfig
 from depalma.ctl.selftest.context import Failed
 from depalma.ctl.session import CliSession
+from depalma.deploy.local import LocalCluster
 from depalma.deploy.ssh import ControlSockets, HostFailed, Ssh
 from depalma.errors import ConfigError
-from depalma.local import LocalCluster
 
 _NO_SERVICE = 90
 _SERVICE = f'S="$HOME/.local/state/depalma/clusters/$1/service"; [ -f "$S" ] || exit {_NO_SERVICE}; sh "$S" $2 >&2'

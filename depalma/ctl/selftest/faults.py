@@ -6,7 +6,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from depalma.client.job import JobHandle
+from depalma.client.jobs.handles import JobHandle
 from depalma.ctl.render.text_format import count
 from depalma.ctl.selftest import checks
 from depalma.ctl.selftest.context import Failed, Result, Selftest, only_task

@@ -11,10 +11,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from depalma.client.job import JobHandle
+from depalma.client.jobs.handles import JobHandle
 from depalma.ctl.selftest.context import Result, Selftest
 from depalma.model import HostView
-from depalma.model.cards import GpuView
+from depalma.model.machines.gpus import GpuView
 
 #: What a probe has printed.
 Report = dict[str, Any]

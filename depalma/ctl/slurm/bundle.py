@@ -5,18 +5,18 @@ from __future__ import annotations
 import zipfile
 from pathlib import Path
 
-from depalma.model.shell_variables import DEFINE_EXEC
+from depalma.model.attempts.shell_variables import DEFINE_EXEC
 
 _HERE = Path(__file__).parent
 _TOP = _HERE.parents[1]
 ON_HOST = _HERE / "on_host"
-_PACKAGES = ("depalma", "depalma/model", "depalma/ctl", "depalma/ctl/slurm")
+_PACKAGES = ("depalma", "depalma/model", "depalma/model/attempts", "depalma/ctl", "depalma/ctl/slurm")
 #: What steps/ imports from outside.
 _SHARED = (
     "ctl/slurm/options.py",
     "ctl/slurm/host_lists.py",
     "ctl/slurm/refused_variables.py",
-    "model/set_variables.py",
+    "model/attempts/set_variables.py",
 )
 
 

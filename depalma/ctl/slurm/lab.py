@@ -7,12 +7,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from depalma.client.login import login_name
+from depalma.client.connecting.login import login_name
 from depalma.client.routes import gpus, hosts, job_control, jobs, submissions, users
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm import notation
 from depalma.errors import Rejected
-from depalma.model import slurm_arrays
+from depalma.model.submission import slurm_arrays
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import HostViewJson, JobViewJson, SlurmSettingsJson, TaskViewJson

@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 from depalma.ctl.slurm import task_ids
 from depalma.model import MAX_TASKS
-from depalma.model.quantities import Ambiguous, parse_duration, parse_size
-from depalma.model.slurm_arrays import ARRAY_TAG, NOT_AN_ARRAY, parse_indices
+from depalma.model.submission.slurm_arrays import ARRAY_TAG, NOT_AN_ARRAY, parse_indices
+from depalma.model.text.quantities import Ambiguous, parse_duration, parse_size
 
 
 class Array(NamedTuple):

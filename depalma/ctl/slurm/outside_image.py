@@ -16,10 +16,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from depalma.client import submit_directory
+from depalma.client.submission import submit_directory
 from depalma.ctl.slurm.options import STREAM_OPTIONS
-from depalma.model.images import outside_prefix
-from depalma.model.job_paths import OutsideImage
+from depalma.model.data.job_paths import OutsideImage
+from depalma.model.software.images import outside_prefix
 
 IN_SUBMIT_DIRECTORY, _IN_SCRATCH = ".", ""
 _NO_FILES = ("/dev/null", "/dev/zero", "/dev/std", "/dev/fd/", "/proc/")

@@ -10,7 +10,8 @@ from math import ceil
 from shlex import quote
 from typing import Any, NamedTuple
 
-from depalma.client.login import login_name
+from depalma.client.connecting.login import login_name
+from depalma.common.files import whole_files
 from depalma.ctl.slurm import task_ids
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION
 from depalma.ctl.slurm.notation import Array, parse_memory
@@ -18,11 +19,10 @@ from depalma.ctl.slurm.options import STREAM_OPTIONS, export_entries
 from depalma.ctl.slurm.outside_image import start_of, stream_word, submit_directory_lines
 from depalma.ctl.slurm.steps.layout import counts_text, spread
 from depalma.ctl.slurm.translation import Translation
-from depalma.files import whole_files
-from depalma.model import saved_text
-from depalma.model.images import Image, variables_left_to
-from depalma.model.set_variables import users_variables
-from depalma.model.slurm_scripts import LIMIT_S
+from depalma.model.attempts.set_variables import users_variables
+from depalma.model.software.images import Image, variables_left_to
+from depalma.model.submission.slurm_scripts import LIMIT_S
+from depalma.model.text import saved_text
 
 #: Variables about the submitter's session, which would be wrong on the host, and the cluster's secrets.
 _NOT_EXPORTED = re.compile(
@@ -45,7 +45,7 @@ SLURM_FUNCTIONS = tuple(
     for name in ("srun", "scontrol", "scancel")
 )
 LOAD_FUNCTIONS = '. "$DEPALMA_SCRATCH/.depalma/slurm/job.sh"'
-#: Defines `EXEC` of model/shell_variables.py.
+#: Defines `EXEC` of model/attempts/shell_variables.py.
 LOAD_EXEC = '. "$DEPALMA_SCRATCH/.depalma/slurm/exec.sh"'
 _OF_THE_JOB = ("partition", "account", "qos", "reservation", "dependency", "licenses")
 _AS_GIVEN = (

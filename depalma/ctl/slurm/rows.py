@@ -18,9 +18,9 @@ from depalma.ctl.slurm.filters import FILTERS, Filters
 from depalma.ctl.slurm.host_lists import entries, parse_hosts
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION, UNFINISHED, Lab
 from depalma.ctl.slurm.notation import clock_text, size_text
-from depalma.model import slurm_arrays
-from depalma.model.shell_lines import split_words
-from depalma.model.slurm_scripts import own_script, script_path
+from depalma.model.submission import slurm_arrays
+from depalma.model.submission.shell_lines import split_words
+from depalma.model.submission.slurm_scripts import own_script, script_path
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobDirectoriesJson, JobUsageJson, JobViewJson, TaskViewJson

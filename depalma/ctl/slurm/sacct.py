@@ -16,7 +16,7 @@ from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.notation import clock_text, parse_memory, size_text
 from depalma.ctl.slurm.options import OptionTable
 from depalma.ctl.slurm.rows import FIELDS, Field, Row, collapsed, moment_text, parse_states, select
-from depalma.model.times import parse_past
+from depalma.model.text.times import parse_past
 
 OPTIONS = OptionTable(
     """A:accounts+ L:allclusters X:allocations a:allusers array b:brief M:clusters= delimiter= D:duplicates E:endtime=

@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from depalma.client.routes import submissions
-from depalma.ctl.commands.submit import submit
+from depalma.ctl.commands.submission.submit import submit
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SBATCH
 from depalma.ctl.slurm.translation import COMMAND_LINE, Given, add_options
@@ -43,7 +43,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
 
 def _wait(lab: Lab, job: int) -> int:
     """Returns the highest exit code of the job's tasks; one that was ended by a signal, or never ran, has 1."""
-    from depalma.ctl.commands.wait import wait_and_print
+    from depalma.ctl.commands.watching.wait import wait_and_print
 
     if wait_and_print(lab.session, [job])[0]["state"] == "succeeded":
         return 0

@@ -10,7 +10,7 @@ from depalma.ctl.slurm.host_lists import entries
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import OptionTable
 from depalma.ctl.slurm.rows import ACTIVE, CODES, FIELDS, Row, parse_states, select
-from depalma.model.signals import signal_named
+from depalma.model.attempts.signals import signal_named
 
 OPTIONS = OptionTable(
     """A:account= b:batch M:clusters= f:full help n:name= jobname= me w:nodelist= p:partition= q:qos= Q:quiet s:signal=

@@ -19,7 +19,7 @@ from depalma.ctl.slurm.options import OptionTable
 from depalma.ctl.slurm.rows import ACTIVE, CODES, FIELDS, Row, collapsed, moment_text, select
 from depalma.ctl.slurm.steps import job_end
 from depalma.model import MAX_TASKS
-from depalma.model.in_task import own_attempt
+from depalma.model.attempts.in_task import own_attempt
 
 OPTIONS = OptionTable("a:all M:clusters= d:details h:help o:oneliner Q:quiet usage v:verbose V:version")
 _OF_WHOLE_JOBS = ("hold", "release", "suspend", "resume")

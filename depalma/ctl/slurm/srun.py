@@ -8,7 +8,8 @@ import stat
 import sys
 from pathlib import PurePath
 
-from depalma.ctl.commands.run import attend
+from depalma.common.files import whole_files
+from depalma.ctl.commands.submission.run import attend
 from depalma.ctl.interruptions import attending
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SRUN, STREAM_OPTIONS, is_file_of_srun, streams_of_srun
@@ -18,8 +19,7 @@ from depalma.ctl.slurm.sbatch import job_of
 from depalma.ctl.spec.job_options import stored
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.spec.script import Script
-from depalma.files import whole_files
-from depalma.model.shell_variables import EXEC
+from depalma.model.attempts.shell_variables import EXEC
 
 OPTIONS = SRUN
 _OF_THE_STEP = ("label", "output", "error", "input", "open-mode", "mpi", "kill-on-bad-exit", "unbuffered")

@@ -21,16 +21,17 @@ from collections.abc import Callable, Mapping
 from math import ceil
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
+from depalma.common.files import whole_files
 from depalma.ctl.slurm import notation
 from depalma.ctl.slurm.host_lists import parse_hosts
 from depalma.ctl.slurm.lab import UNFINISHED, Lab
 from depalma.ctl.slurm.options import REFUSED, STREAM_OPTIONS
 from depalma.ctl.slurm.steps.layout import distribution_of
-from depalma.files import whole_files
-from depalma.model import saved_text, slurm_arrays
-from depalma.model.quantities import parse_size
-from depalma.model.signals import WARNING_SIGNALS, signal_named
-from depalma.model.times import parse_moment
+from depalma.model.attempts.signals import WARNING_SIGNALS, signal_named
+from depalma.model.submission import slurm_arrays
+from depalma.model.text import saved_text
+from depalma.model.text.quantities import parse_size
+from depalma.model.text.times import parse_moment
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import HostViewJson

@@ -16,9 +16,9 @@ from depalma.ctl.spec.interpreters import BY_SUFFIX
 from depalma.ctl.spec.job_options import build_spec, spare_input_jobs, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of
 from depalma.ctl.spec.project_options import image_of, pinned_data, project_of
-from depalma.model import saved_text
-from depalma.model.job_names import default_name
-from depalma.model.shell_lines import SHELL_CHARACTERS, is_argument, is_several_arguments
+from depalma.model.submission.job_names import default_name
+from depalma.model.submission.shell_lines import SHELL_CHARACTERS, is_argument, is_several_arguments
+from depalma.model.text import saved_text
 
 if TYPE_CHECKING:
     from depalma.ctl.spec.script import Script

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from depalma.model.images import Image
 from depalma.model.jobs import Project
+from depalma.model.software.images import Image
 
 #: The key of an `EarlierJob` among the options of a command.
 EARLIER_JOB = "earlier_job"

@@ -21,13 +21,13 @@ from depalma.ctl.option_values import (
     parse_counts,
     parse_gang,
 )
-from depalma.model import mail
-from depalma.model.arrays import MAX_HOSTS, Array, parse_array
-from depalma.model.id_lists import parse_ids
+from depalma.model.attempts.signals import parse_signal_option
 from depalma.model.jobs import EXIT_CODES, OPTIONS
 from depalma.model.options import GROUPS, Option
-from depalma.model.quantities import parse_duration, parse_size_range
-from depalma.model.signals import parse_signal_option
+from depalma.model.submission import mail
+from depalma.model.submission.arrays import MAX_HOSTS, Array, parse_array
+from depalma.model.text.id_lists import parse_ids
+from depalma.model.text.quantities import parse_duration, parse_size_range
 
 #: A job as other options name it: by its id, or by `last` or a name, which have a letter.
 JOB = r"[1-9][0-9]{0,17}|(?=[^:]*[^\W\d_])[^:]+"

@@ -9,15 +9,15 @@ import click
 import msgspec
 from msgspec.structs import replace
 
-from depalma.client import submit_directory
-from depalma.client.graph_entries import with_keywords
-from depalma.client.graphs import GraphError, GraphFile, specs_of
-from depalma.client.job_fields import UPLOADED
-from depalma.client.named_jobs import spare_sources
+from depalma.client.jobs.named_jobs import spare_sources
 from depalma.client.project.client_projects import ClientProjects
 from depalma.client.routes import submissions
-from depalma.client.specs import PreparedJob
-from depalma.client.submitting import stored
+from depalma.client.submission import submit_directory
+from depalma.client.submission.graph_entries import with_keywords
+from depalma.client.submission.graphs import GraphError, GraphFile, specs_of
+from depalma.client.submission.job_fields import UPLOADED
+from depalma.client.submission.specs import PreparedJob
+from depalma.client.submission.submitting import stored
 from depalma.ctl.render.output import show_ids, show_value
 from depalma.ctl.render.text_format import clean, count
 from depalma.ctl.session import CliSession
@@ -63,7 +63,7 @@ def submit_file(
         show_value(session, {"jobs": jobs}, [], key="jobs")
     if wait:
         session.be_patient()
-        from depalma.ctl.commands.wait import wait_and_exit
+        from depalma.ctl.commands.watching.wait import wait_and_exit
 
         wait_and_exit(session, ids)
 
@@ -97,7 +97,7 @@ def _specs(ctx: click.Context, session: CliSession, path: Path) -> dict[str, dic
 
 def _read(ctx: click.Context, path: Path, defaults: dict[str, Any]) -> tuple[GraphFile, dict[str, PreparedJob]]:
     """Returns the YAML document and its jobs by name. Errors: click.UsageError."""
-    from depalma.files import yaml_files
+    from depalma.common.files import yaml_files
 
     try:
         document = yaml_files.load(path, GraphFile, {"jobs": MAX_GRAPH})

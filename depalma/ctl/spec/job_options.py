@@ -11,19 +11,19 @@ from typing import Any
 import click
 import msgspec
 
-from depalma.client import submit_directory
-from depalma.client.job_fields import OptionError, new_job_fields
-from depalma.client.job_inputs import is_job_or_task, split_inputs
 from depalma.client.project.request import paths_from_top
 from depalma.client.routes import blobs
-from depalma.client.submit_directory import host_cwd
+from depalma.client.submission import submit_directory
+from depalma.client.submission.job_fields import OptionError, new_job_fields
+from depalma.client.submission.job_inputs import is_job_or_task, split_inputs
+from depalma.client.submission.submit_directory import host_cwd
+from depalma.common.files import whole_files
 from depalma.ctl import ids
 from depalma.ctl.option_values import parse_env
 from depalma.ctl.session import FORMATS, CliSession
 from depalma.ctl.spec.flags import given_values
-from depalma.files import whole_files
-from depalma.model.images import Image
 from depalma.model.jobs import OPTIONS, DataVersion, JobSpec, Project
+from depalma.model.software.images import Image
 
 
 def keywords_of(session: CliSession, options: Mapping[str, Any]) -> dict[str, Any]:
@@ -60,7 +60,7 @@ def spare_input_jobs(session: CliSession, options: Mapping[str, Any]) -> None:
     except ValueError:
         return  # `build_spec` reports it.
     if after:
-        from depalma.client.named_jobs import spare_sources
+        from depalma.client.jobs.named_jobs import spare_sources
 
         session.run(spare_sources(after))
 
@@ -87,7 +87,7 @@ def build_spec(
     except OptionError as error:
         raise click.BadParameter(error.problem, param_hint=OPTIONS[error.keyword].flags) from error
     if any(one.files or one.checkpoint or one.gives_tasks for one in spec.get("after", ())):
-        from depalma.client.named_jobs import with_ids
+        from depalma.client.jobs.named_jobs import with_ids
 
         spec["after"] = session.run(with_ids(spec["after"]))
     job = msgspec.structs.replace(JobSpec(**spec), project=project)
@@ -160,7 +160,7 @@ def payload_of(session: CliSession, arguments: Sequence[str]) -> dict[str, Any]:
 
 def _stage_inputs(session: CliSession, paths: Sequence[str | os.PathLike[str]], spec: dict[str, Any]) -> None:
     """Packs the local paths of `--input` into an archive, uploads it, and names it in `spec`."""
-    from depalma.client.task_archives import pack_inputs, upload_inputs
+    from depalma.client.transfers.task_archives import pack_inputs, upload_inputs
     from depalma.errors import ArchiveError, Rejected
 
     progress = False if session.quiet else None

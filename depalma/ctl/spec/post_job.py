@@ -25,7 +25,9 @@ if TYPE_CHECKING:
 
 def post_job(session: CliSession, spec: dict[str, Any]) -> int:
     """Submits a job with the exported functions of Bash, says where it runs, and returns its id."""
-    from depalma.model.submit_directory import scratch_statement  # `attach` imports this module, and needs no specs.
+    from depalma.model.data.submit_directory import (
+        scratch_statement,  # `attach` imports this module, and needs no specs.
+    )
 
     warn_of_unknown_places(session, [spec])
     answer, _ = session.post_with_uploads(submissions.submit, with_functions(spec, os.environ))

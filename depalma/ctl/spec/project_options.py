@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from msgspec.structs import replace
 
-from depalma.client.image_packages import with_more_packages, with_new_packages
-from depalma.client.job_fields import OptionError, fields_of
+from depalma.client.project.image_packages import with_more_packages, with_new_packages
 from depalma.client.project.request import (
     INSTALLED,
     ProjectRequest,
@@ -25,13 +24,14 @@ from depalma.client.project.request import (
     request_of,
     script_metadata,
 )
+from depalma.client.submission.job_fields import OptionError, fields_of
 from depalma.ctl.failures import USAGE, Failure
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.earlier_job import earlier_job
 from depalma.errors import ConfigError
-from depalma.model.hub import is_hub_address
-from depalma.model.images import Image
+from depalma.model.data.hub import is_hub_address
 from depalma.model.jobs import DataVersion, Project
+from depalma.model.software.images import Image
 
 if TYPE_CHECKING:
     from depalma.ctl.spec.script import Script
@@ -131,7 +131,7 @@ def image_of(
             return with_new_packages(earlier, request, samples)
         if not upload:
             return Image(request.image)
-        from depalma.client.images import ImageSender
+        from depalma.client.project.images import ImageSender
 
         sender = ImageSender(" ".join(session.connection.masters), session.run, session.narrate)
         return replace(session.upload(lambda: sender.send(request)), samples=samples)
@@ -140,7 +140,7 @@ def image_of(
 def _samples_of(request: ProjectRequest, script: Script | None) -> dict[str, str]:
     if not (request.packages or request.script_metadata):
         return {}
-    from depalma.client.image_package_check import samples_of
+    from depalma.client.project.image_package_check import samples_of
 
     return samples_of(request, script.path if script else None)
 

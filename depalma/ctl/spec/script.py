@@ -12,11 +12,11 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from depalma.common.files import whole_files
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SBATCH, UnknownOption
 from depalma.ctl.slurm.translation import Given, Translation, add_options, at_line
-from depalma.files import whole_files
-from depalma.model import saved_text
+from depalma.model.text import saved_text
 
 _FOR_SLURM = re.compile("^#SBATCH", re.MULTILINE)
 

@@ -22,9 +22,9 @@ from depalma.ctl.spec.bash_functions import exported_functions
 from depalma.ctl.spec.interpreters import BY_SUFFIX
 from depalma.ctl.spec.script import Script, ScriptError
 from depalma.ctl.spec.script_place import placing_lines
-from depalma.model.images import IMAGE_PYTHON
+from depalma.model.attempts.shell_variables import DEFINE_EXEC, EXEC
 from depalma.model.jobs import Project
-from depalma.model.shell_variables import DEFINE_EXEC, EXEC
+from depalma.model.software.images import IMAGE_PYTHON
 
 #: A word after `#!` that names Python, and is no assignment for `env`.
 _PYTHON = re.compile(r"^(?!\w+=)(.*/)?(python|pypy)[0-9.]*$")

@@ -13,7 +13,7 @@ from typing import Any
 import click
 from msgspec.structs import replace
 
-from depalma.client.job_inputs import split_inputs
+from depalma.client.submission.job_inputs import split_inputs
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm.bundle import write_bundle
 from depalma.ctl.slurm.lab import Lab
@@ -30,9 +30,9 @@ from depalma.ctl.spec.project_options import (
 )
 from depalma.ctl.spec.script import Directive, Script, ScriptError
 from depalma.ctl.spec.script_files import is_for_uv, is_python, write_files
-from depalma.model.images import Image
 from depalma.model.jobs import Project
-from depalma.model.slurm_arrays import ARRAY_TAG
+from depalma.model.software.images import Image
+from depalma.model.submission.slurm_arrays import ARRAY_TAG
 
 
 def script_spec(
@@ -110,7 +110,7 @@ def script_spec(
             inputs = [*options["inputs"], f"{directory}=.depalma"]
             stage_files(session, options | {"inputs": inputs}, spec)
         if script.path is not None:
-            from depalma.client.outdated_inputs import note_script
+            from depalma.client.jobs.outdated_inputs import note_script
 
             note_script(spec["inputs"]["digest"], script.path)
     return spec

@@ -19,8 +19,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from depalma.ctl.spec.script import Script
+from depalma.model.attempts.set_variables import RECORD
 from depalma.model.jobs import Project
-from depalma.model.set_variables import RECORD
 
 #: How the languages of scripts name their own file or directory. A bare `$0` is left out, since it mostly stands in a
 #: usage message or in awk's program.
@@ -28,7 +28,7 @@ _ASKS_FOR_ITS_PLACE = re.compile(
     r"(?i:__(file__|dir__|filename|dirname))\b|sys\.(argv|path)\[0\]|import\.meta|FindBin"
     r"|BASH_SOURCE|(dirname|realpath|readlink).*\$\{?0|\$\{0%|\w=\"?\$\{?0"
 )
-#: Small images lack `cmp`, and a small limit of processes has no room for it (model/shell_variables.py).
+#: Small images lack `cmp`, and a small limit of processes has no room for it (model/attempts/shell_variables.py).
 _DEFINE_EQUAL = """\
 _d_equal() {
     if [ -z "${DEPALMA_FEW_PROCESSES-}" ] && command -v cmp >/dev/null; then cmp -s "$1" "$2"; return; fi
@@ -52,7 +52,7 @@ if [ ! . -ef "$DEPALMA_SCRATCH" ] && [ -d "${_d_place%/*}" ]; then
     [ -r "$_d_place" ] || { cp "$_d_script" "$_d_new" && mv -f "$_d_new" "$_d_place"; } || exit 126
     _d_script=$_d_place
 fi"""
-#: It ends the entries that are added to PYTHONPATH, by which a nested job drops them (model/set_variables.py).
+#: It ends the entries that are added to PYTHONPATH, by which a nested job drops them (model/attempts/set_variables.py).
 _MARK = "/./."
 
 

@@ -9,17 +9,17 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 import msgspec
 
-from depalma.client.job_fields import as_changes
 from depalma.client.project.request import paths_from_top
 from depalma.client.routes import jobs, submissions
+from depalma.client.submission.job_fields import as_changes
 from depalma.ctl import ids
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import Command, job_spec
 from depalma.ctl.spec.earlier_job import EARLIER_JOB, EarlierJob
 from depalma.ctl.spec.post_job import accepted, warn_of_unknown_places
-from depalma.model.images import Image
 from depalma.model.jobs import Project
+from depalma.model.software.images import Image
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson
@@ -54,8 +54,8 @@ def find_earlier(session: CliSession, like: str) -> Earlier:
 
 def post_copy(session: CliSession, earlier: Earlier, changes: dict[str, Any]) -> int:
     """Submits the copy, says if it lacks the user's edits, and returns its id."""
-    from depalma.client.outdated_inputs import notes_on_inputs
-    from depalma.client.outdated_projects import notes_on_edits
+    from depalma.client.jobs.outdated_inputs import notes_on_inputs
+    from depalma.client.jobs.outdated_projects import notes_on_edits
 
     warn_of_unknown_places(session, [changes])
     job = earlier.job["id"]

@@ -9,7 +9,7 @@ import pytest
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import AnyEvent, AttemptsEnded, Connected, HeartbeatSent, KeepReports, Launch, SendTasks
 from depalma.model import AttemptRef, HostFacts, JobSpec, Report
-from depalma.model.protocol import Assign, Assignment, JobTemplate, Welcome
+from depalma.model.protocols.agents import Assign, Assignment, JobTemplate, Welcome
 
 COMMAND = JobSpec(kind="command", argv=("true",), grace_s=3.0)
 FUNCTION = JobSpec(kind="function", function="m:f", grace_s=4.0)

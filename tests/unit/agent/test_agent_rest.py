@@ -16,8 +16,8 @@ from depalma.agent.host import owner_watch
 from depalma.agent.host.owner_watch import watching
 from depalma.agent.monitor.alarm import Alarm
 from depalma.agent.monitor.clock import boottime
-from depalma.files import pause_file
-from depalma.model.owner_policy import HostPause
+from depalma.common.files import pause_file
+from depalma.model.machines.owner_policy import HostPause
 
 
 async def test_a_calm_agent_ticks_when_its_lease_is_about_to_end(monkeypatch: pytest.MonkeyPatch) -> None:

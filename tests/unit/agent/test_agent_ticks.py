@@ -10,8 +10,8 @@ from pathlib import Path
 
 from depalma.agent.core.events import OwnerChanged
 from depalma.agent.host.owner_watch import OwnerWatch
-from depalma.files import pause_file
-from depalma.model.owner_policy import HostPause, OwnerPolicy
+from depalma.common.files import pause_file
+from depalma.model.machines.owner_policy import HostPause, OwnerPolicy
 
 
 async def test_the_owner_is_seen_while_files_take_long(tmp_path: Path) -> None:

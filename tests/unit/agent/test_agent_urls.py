@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from depalma.agent.leader_finder import LeaderFinder
-from depalma.security.certificates import CA_FILE
-from depalma.security.trust import Trust
+from depalma.common.security.certificates import CA_FILE
+from depalma.common.security.trust import Trust
 from tests.support.certificates import throwaway_secrets
 
 

@@ -9,9 +9,10 @@ import pytest
 
 from depalma import __version__
 from depalma.agent.session import FrameQueue
-from depalma.leader.agent_session import BULK_FRAMES, AgentSession
-from depalma.model import HostFacts, protocol
-from depalma.model.protocol import ExecMessage, MastersChanged
+from depalma.master.leader.agent_session import BULK_FRAMES, AgentSession
+from depalma.model import HostFacts
+from depalma.model.protocols import agents as protocol
+from depalma.model.protocols.agents import ExecMessage, MastersChanged
 
 FACTS = HostFacts(4, 4, 8 << 30, 0, __version__, "3.11", "10.0.0.11")
 

@@ -10,8 +10,8 @@ from depalma.agent.gpus.readings import CardReading
 from depalma.agent.gpus.variables import CUDA, gpu_variables, selected
 from depalma.agent.progress.gpu_use import GpuRecord
 from depalma.model import JobSpec
-from depalma.model.cards import CardUse, GpuUse
-from depalma.model.protocol import Assignment
+from depalma.model.machines.gpus import CardUse, GpuUse
+from depalma.model.protocols.agents import Assignment
 
 OWN, NEIGHBOUR, DESKTOP, CONTAINER = range(4)
 

@@ -14,8 +14,8 @@ import pytest
 
 from depalma.agent.images.layers import unpack_layer, zstd
 from depalma.agent.images.merging import MergedLayers
-from depalma.images.errors import ImageError
-from depalma.model.images import MAX_LAYER_BYTES
+from depalma.common.images.errors import ImageError
+from depalma.model.software.images import MAX_LAYER_BYTES
 from tests.support.images import hardlink, member, symlink, tar_of
 
 

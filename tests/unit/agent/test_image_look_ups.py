@@ -10,8 +10,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from depalma.agent.images.host_images import ImageLookUps
-from depalma.images.manifests import digest_of
-from depalma.model.protocol import AskImage
+from depalma.common.images.manifests import digest_of
+from depalma.model.protocols.agents import AskImage
 
 CONFIGURATION = b'{"os": "linux", "architecture": "amd64"}'
 MANIFEST = json.dumps({"config": {"digest": digest_of(CONFIGURATION), "size": len(CONFIGURATION)}}).encode()

@@ -17,7 +17,7 @@ import tomli_w
 
 from depalma.agent.images.package_installer import PackageInstaller, UvFailed
 from depalma.agent.images.package_settings import NO_INDEX
-from depalma.files.package_files import uv_program
+from depalma.common.files.package_files import uv_program
 from tests.support.package_server import serving
 from tests.support.user_projects import make_wheel, package_index
 from tests.support.vendor_wheels import wheel

@@ -25,11 +25,11 @@ from depalma.agent.ports.feature import PortsFeature
 from depalma.agent.scratch.feature import FilesFeature
 from depalma.agent.workers.worker_handle import WorkerHandle
 from depalma.model import JobSpec
-from depalma.model.hub import HubPin
-from depalma.model.job_paths import SubmitDirectory
+from depalma.model.attempts.rendezvous import Roster
+from depalma.model.data.hub import HubPin
+from depalma.model.data.job_paths import SubmitDirectory
+from depalma.model.data.path_claims import data_paths
 from depalma.model.jobs import DataVersion, Parent, Payload
-from depalma.model.path_claims import data_paths
-from depalma.model.rendezvous import Roster
 from tests.support.launch_plans import attempt_of, plan_of
 
 

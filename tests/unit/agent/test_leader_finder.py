@@ -12,9 +12,9 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from depalma.agent.leader_finder import LeaderFinder
-from depalma.model.protocol import SUBPROTOCOL
-from depalma.security.certificates import CA_FILE, member_file
-from depalma.security.trust import Trust
+from depalma.common.security.certificates import CA_FILE, member_file
+from depalma.common.security.trust import Trust
+from depalma.model.protocols.agents import SUBPROTOCOL
 from tests.support.certificates import throwaway_secrets
 
 

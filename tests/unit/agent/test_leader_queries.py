@@ -12,7 +12,7 @@ import pytest
 from depalma.agent.directory.agent_directory import OutputFiles
 from depalma.agent.leader_queries import LeaderQueries
 from depalma.agent.scratch.staging import StagingDirectory
-from depalma.model.protocol import AskOutput
+from depalma.model.protocols.agents import AskOutput
 
 REF = (1, 0, 1)
 

@@ -13,8 +13,8 @@ import depalma
 from depalma.agent.progress import files
 from depalma.agent.progress.record import AttemptRecord
 from depalma.client import reporting
-from depalma.model.progress import FURTHER_POINTS, MAIN_CURVES, MAX_POINTS
-from depalma.model.reported_values import MAX_NAMES, LastValues, extremes_of, handed_on, picked
+from depalma.model.output.progress import FURTHER_POINTS, MAIN_CURVES, MAX_POINTS
+from depalma.model.output.reported_values import MAX_NAMES, LastValues, extremes_of, handed_on, picked
 
 
 @pytest.fixture

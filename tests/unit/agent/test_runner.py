@@ -28,7 +28,7 @@ from depalma.agent.runner import Runner
 from depalma.agent.workers.messages import MESSAGE_BYTES, Outcome
 from depalma.agent.workers.worker_handle import WorkerHandle
 from depalma.model import AttemptRef, JobSpec, Report
-from depalma.model.protocol import Assign, Assignment, JobTemplate, Welcome
+from depalma.model.protocols.agents import Assign, Assignment, JobTemplate, Welcome
 from tests.support.fake_leader import wait_until
 
 COMMAND = JobSpec(kind="command", argv=("true",))

@@ -22,28 +22,24 @@ from aiohttp import web
 
 from chaos.waiting import TooLate
 from depalma import __version__
-from depalma.api.event_loop_lag import EventLoopLag
-from depalma.api.listener import Listener
-from depalma.audit.log import AuditArchive
-from depalma.blobs.service import BlobService, BlobStore
-from depalma.config import ClusterConfig, MasterConfig, Secrets, Settings
+from depalma.common.config import ClusterConfig, MasterConfig, Secrets, Settings
+from depalma.common.http_server import HttpServerConnections
 from depalma.consensus import Member, NotLeader, recovery
 from depalma.consensus.snapshot_format import Header
-from depalma.history.cluster_history import ClusterHistory
-from depalma.http_server import HttpServerConnections
-from depalma.jobarchive.archive import ArchiveLimits, JobArchive
-from depalma.leader.agent_sessions import AgentSessions
-from depalma.leader.change_notifier import CODE, HOSTS, LEADER, ChangeNotifier, Key
-from depalma.leader.context import CommandRefused
-from depalma.leader.host_capacity import HostCapacity
-from depalma.leader.leases import Leases
-from depalma.leader.rates import Rates
-from depalma.model import HostFacts, JobSpec, LoadHistory, Report, protocol
-from depalma.model.lease import lease_times
-from depalma.model.protocol import AskLoadHistory, AskOutput, AskProcesses, Hello, LoadHistoryAnswer, Output, Processes
-from depalma.model.views import BackupView
-from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import (
+from depalma.master.api.event_loop_lag import EventLoopLag
+from depalma.master.api.listener import Listener
+from depalma.master.audit.log import AuditArchive
+from depalma.master.blobs.service import BlobService, BlobStore
+from depalma.master.history.cluster_history import ClusterHistory
+from depalma.master.jobarchive.archive import ArchiveLimits, JobArchive
+from depalma.master.leader.agent_sessions import AgentSessions
+from depalma.master.leader.change_notifier import CODE, HOSTS, LEADER, ChangeNotifier, Key
+from depalma.master.leader.context import CommandRefused
+from depalma.master.leader.host_capacity import HostCapacity
+from depalma.master.leader.leases import Leases
+from depalma.master.leader.rates import Rates
+from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.commands import (
     AddHost,
     AnyLogCommand,
     Applied,
@@ -54,11 +50,24 @@ from depalma.state.commands import (
     SubmitJob,
     encode,
 )
-from depalma.state.commands import LogCommandRejected as RefusedCommand
-from depalma.state.commands.base import Origin
-from depalma.state.machine import ClusterStateMachine
-from depalma.state.steps import Steps, at_once
-from depalma.web.app import make_app
+from depalma.master.state.commands import LogCommandRejected as RefusedCommand
+from depalma.master.state.commands.base import Origin
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.master.state.steps import Steps, at_once
+from depalma.master.web.app import make_app
+from depalma.model import HostFacts, JobSpec, LoadHistory, Report
+from depalma.model.api.views import BackupView
+from depalma.model.machines.lease import lease_times
+from depalma.model.protocols import agents as protocol
+from depalma.model.protocols.agents import (
+    AskLoadHistory,
+    AskOutput,
+    AskProcesses,
+    Hello,
+    LoadHistoryAnswer,
+    Output,
+    Processes,
+)
 
 SECRETS = Secrets(token="u" * 40, agent_token="a" * 40, raft_secret=b"r" * 40, folder=Path("secrets"))
 FACTS = HostFacts(slots=4, cpus=4, memory_bytes=2**33, gpus=0, version=__version__, python="3.11", address="127.0.0.1")
@@ -338,7 +347,7 @@ def connect_fixture() -> Callable[..., Any]:
 @pytest.fixture
 def patience(monkeypatch: pytest.MonkeyPatch) -> None:
     """Hosts are asked for so long that it does not matter when this process stands still."""
-    monkeypatch.setattr("depalma.api.routes.hosts.ASK_S", 30.0)
+    monkeypatch.setattr("depalma.master.api.routes.hosts.ASK_S", 30.0)
 
 
 @pytest.fixture

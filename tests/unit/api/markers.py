@@ -8,7 +8,7 @@ from typing import Any
 
 from msgspec import inspect
 
-from depalma.model.visibility import VARIABLES, Audience, audience_of
+from depalma.model.api.visibility import VARIABLES, Audience, audience_of
 
 _MARKER_CHARACTERS = 12
 _DIGEST = "{}" + "0" * (64 - _MARKER_CHARACTERS)

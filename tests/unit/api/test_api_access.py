@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from depalma.api.route import Mode, Route
-from depalma.blobs.service import master_token
-from depalma.web.app import ROUTES
+from depalma.master.api.route import Mode, Route
+from depalma.master.blobs.service import master_token
+from depalma.master.web.app import ROUTES
 
 if TYPE_CHECKING:
     from conftest import Bench  # type: ignore[import-not-found]
@@ -157,7 +157,7 @@ async def test_agents_and_streams_are_sent_to_the_leader(bench: Bench) -> None:
 
 
 async def test_a_body_that_does_not_come_ends_the_request(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("depalma.api.request_parsing.BODY_TIMEOUT_S", 0.05)
+    monkeypatch.setattr("depalma.master.api.request_parsing.BODY_TIMEOUT_S", 0.05)
     reader, writer = await asyncio.open_connection("127.0.0.1", int(bench.url.rpartition(":")[2]))
     head = f"POST /v1/jobs HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {TOKENS['user']}\r\nContent-Length: 100\r\n\r\n"
     writer.write(head.encode())

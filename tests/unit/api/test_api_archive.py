@@ -8,13 +8,13 @@ from typing import Any
 import aiohttp
 import pytest
 
-from depalma.blobs.service import master_token
-from depalma.config import Settings
-from depalma.jobarchive.peers import KEEP_PATH, RECORDS_PATH
-from depalma.model.checkpoints import Restore
-from depalma.state.commands import ForgetJobs
-from depalma.state.snapshot import codec
-from depalma.state.snapshot.new_cluster import begin_anew
+from depalma.common.config import Settings
+from depalma.master.blobs.service import master_token
+from depalma.master.jobarchive.peers import KEEP_PATH, RECORDS_PATH
+from depalma.master.state.commands import ForgetJobs
+from depalma.master.state.snapshot import codec
+from depalma.master.state.snapshot.new_cluster import begin_anew
+from depalma.model.data.checkpoints import Restore
 from tests.unit.api.conftest import SECRETS, Bench
 
 

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 import depalma
-from depalma.api.route import Permission
-from depalma.blobs.service import master_token
-from depalma.model.manifests import CHUNKED_FROM_BYTES, Manifest, chunk_hash
-from depalma.web.app import ROUTES
+from depalma.master.api.route import Permission
+from depalma.master.blobs.service import master_token
+from depalma.master.web.app import ROUTES
+from depalma.model.data.manifests import CHUNKED_FROM_BYTES, Manifest, chunk_hash
 from tests.unit.api.test_api_users import JOB, Lab, lab, path_of
 
 __all__ = ["lab"]
@@ -139,7 +139,7 @@ async def test_a_user_whose_half_of_the_masters_is_full_can_still_send_a_large_s
 
 
 async def test_an_upload_that_resumes_after_a_pause_counts_again(limited: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("depalma.blobs.admission._BEGINS_WITHIN_S", 0.0)
+    monkeypatch.setattr("depalma.master.blobs.admission._BEGINS_WITHIN_S", 0.0)
     monkeypatch.setattr(limited.bench.master.blobs.store.chunked, "is_arriving", lambda digest: False)
     assert [await begin(limited, data) for data in BLOBS] == ["", "", ""]
     assert sorted([await finish(limited, data) for data in BLOBS]) == ["", "", "over_quota"]
@@ -151,7 +151,7 @@ async def test_every_route_limits_a_body_without_a_length_and_refuses_a_compress
     master = lab.bench.master
     limit_bytes = master.blobs.limit_bytes = master.config.settings.max_body_bytes
     for name in ("MAX_MANIFEST_BYTES", "BATCH_BYTES"):
-        monkeypatch.setattr(f"depalma.api.routes.chunks.{name}", limit_bytes)
+        monkeypatch.setattr(f"depalma.master.api.routes.chunks.{name}", limit_bytes)
     tokens = {Permission.MASTER: master_token(master.secrets.raft_secret), Permission.AGENT: master.secrets.agent_token}
     body, codes = b" " * (limit_bytes + 1), {}
     for route in (route for route in ROUTES if route.body or route.raw_body):
@@ -177,5 +177,7 @@ async def test_every_route_limits_a_body_without_a_length_and_refuses_a_compress
     ],
 )
 def test_handlers_read_and_store_bytes_only_through_the_modules_that_count(pattern: str, allowed: set[str]) -> None:
-    sources = [path for part in ("api", "web") for path in (Path(depalma.__file__).parent / part).rglob("*.py")]
+    sources = [
+        path for part in ("api", "web") for path in (Path(depalma.__file__).parent / "master" / part).rglob("*.py")
+    ]
     assert {path.name for path in sources if re.search(pattern, path.read_text())} == allowed

@@ -9,12 +9,12 @@ import msgspec
 import pytest
 from msgspec import inspect
 
-from depalma.api.route import Route
+from depalma.master.api.route import Route
+from depalma.master.state.commands import AddCode, AddSchedule, AddWebhook
+from depalma.master.state.machine import digest_of
+from depalma.master.web.app import ROUTES
 from depalma.model import JobSpec
-from depalma.model.digests import CHUNKED_SUFFIX
-from depalma.state.commands import AddCode, AddSchedule, AddWebhook
-from depalma.state.machine import digest_of
-from depalma.web.app import ROUTES
+from depalma.model.data.digests import CHUNKED_SUFFIX
 
 if TYPE_CHECKING:
     from conftest import Bench  # type: ignore[import-not-found]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from depalma import __version__
-from depalma.model.releases import RELEASE, release_name
+from depalma.model.machines.releases import RELEASE, release_name
 from tests.unit.api.test_api_users import JOB, Lab, lab
 
 __all__ = ["lab"]

@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING, Any
 import aiohttp
 import pytest
 
-from depalma.leader import exec_sessions
-from depalma.model import exec_protocol, protocol
-from depalma.model.exec_protocol import MAX_MESSAGE_BYTES, PER_HOST, PER_LEADER, WINDOW_BYTES, Exited
-from depalma.model.protocol import CloseExec, ExecEnded, ExecMessage, Hello, OpenExec
+from depalma.master.leader import exec_sessions
+from depalma.model.protocols import agents as protocol
+from depalma.model.protocols import exec_sessions as exec_protocol
+from depalma.model.protocols.agents import CloseExec, ExecEnded, ExecMessage, Hello, OpenExec
+from depalma.model.protocols.exec_sessions import MAX_MESSAGE_BYTES, PER_HOST, PER_LEADER, WINDOW_BYTES, Exited
 
 if TYPE_CHECKING:
     from conftest import Bench  # type: ignore[import-not-found]

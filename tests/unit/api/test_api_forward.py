@@ -13,10 +13,10 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from depalma.api.app import API
-from depalma.api.master_status import own_view
-from depalma.api.schemas import MasterStatus
-from depalma.config import MasterConfig
+from depalma.common.config import MasterConfig
+from depalma.master.api.app import API
+from depalma.master.api.master_status import own_view
+from depalma.master.api.schemas import MasterStatus
 from depalma.model import MasterAddress
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ class Leader:
 @pytest.fixture
 async def leader(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Leader]:
     monkeypatch.setattr(
-        "depalma.api.forwarding._CONNECT_S", 30.0
+        "depalma.master.api.forwarding._CONNECT_S", 30.0
     )  # both ends are in this process, which may stand still
     leader = Leader()
     app = web.Application(client_max_size=2**30)
@@ -176,7 +176,7 @@ async def test_a_leader_that_is_replaced_while_it_is_silent(
     new_leader: str | None,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("depalma.api.forwarding._NO_LEADER_S", 0.2)
+    monkeypatch.setattr("depalma.master.api.forwarding._NO_LEADER_S", 0.2)
     body = {"json": BODY} if method == "POST" else {}
     asking = asyncio.create_task(follower.call(method, "/v1/jobs", 503, **body))
     await wait_until(lambda: leader.requests)
@@ -240,7 +240,7 @@ async def test_an_answer_that_breaks_off_is_not_passed_as_whole(follower: Bench,
 async def test_an_election_that_the_old_leader_wins_disturbs_nobody(
     follower: Bench, leader: Leader, wait_until: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("depalma.api.forwarding._NO_LEADER_S", 60.0)
+    monkeypatch.setattr("depalma.master.api.forwarding._NO_LEADER_S", 60.0)
     asking = asyncio.create_task(follower.post("/v1/jobs", BODY, 200))
     await wait_until(lambda: leader.requests)
     follower.master.replica.leader_id = None

@@ -13,10 +13,10 @@ from hypothesis import example, given
 from hypothesis import settings as settings_of_hypothesis
 from hypothesis import strategies as st
 
-from depalma.api.body_entries import MAX_ENTRIES, packed_entries
-from depalma.config import Settings
+from depalma.common.config import Settings
+from depalma.master.api.body_entries import MAX_ENTRIES, packed_entries
+from depalma.master.state.handlers.validation import MAX_INLINE_BYTES
 from depalma.model.jobs import MAX_GRAPH
-from depalma.state.handlers.validation import MAX_INLINE_BYTES
 
 if TYPE_CHECKING:
     from conftest import Bench  # type: ignore[import-not-found]

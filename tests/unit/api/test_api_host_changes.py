@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import pytest
 
-from depalma.blobs.host_links import HostLink
-from depalma.model import HostView, protocol
-from depalma.model.blob_protocol import Holdings
-from depalma.model.protocol import Hello, Refused, Welcome
+from depalma.master.blobs.host_links import HostLink
+from depalma.model import HostView
+from depalma.model.protocols import agents as protocol
+from depalma.model.protocols.agents import Hello, Refused, Welcome
+from depalma.model.protocols.blobs import Holdings
 
 if TYPE_CHECKING:
     from conftest import Agent, Bench  # type: ignore[import-not-found]

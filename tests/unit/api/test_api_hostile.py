@@ -14,10 +14,10 @@ import msgspec
 import pytest
 from aiohttp.test_utils import make_mocked_request
 
-from depalma.api.problems import Problem
-from depalma.api.routes import joining
-from depalma.api.routes.joining import MAX_JOINING, join_by_tls
-from depalma.web.app import ROUTES
+from depalma.master.api.problems import Problem
+from depalma.master.api.routes import joining
+from depalma.master.api.routes.joining import MAX_JOINING, join_by_tls
+from depalma.master.web.app import ROUTES
 
 if TYPE_CHECKING:
     from conftest import Bench  # type: ignore[import-not-found]
@@ -198,7 +198,7 @@ async def test_a_full_disk_is_told_and_leaves_nothing(bench: Bench, monkeypatch:
     def full(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr("depalma.blobs.store._Writer._write", full)
+    monkeypatch.setattr("depalma.master.blobs.store._Writer._write", full)
     digest = hashlib.sha256(b"data").hexdigest()
     problem = await bench.call("PUT", f"/v1/blobs/{digest}", 507, data=b"data")
     assert problem["code"] == "disk_full"
@@ -221,7 +221,7 @@ async def test_many_slow_clients_do_not_slow_the_others(bench: Bench) -> None:
 
 async def test_strangers_that_join_are_no_more_than_some_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """By TLS of the API too: each may send a body."""
-    monkeypatch.setattr("depalma.api.routes.joining._joining", set(range(MAX_JOINING)))
+    monkeypatch.setattr("depalma.master.api.routes.joining._joining", set(range(MAX_JOINING)))
     request = make_mocked_request("POST", "/v1/join").clone(scheme="https")
     with pytest.raises(Problem, match="32 machines are joining at this moment") as caught:
         await join_by_tls(Any, request)  # type: ignore[arg-type]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from typing import TYPE_CHECKING
 
-from depalma.web.app import ROUTES
+from depalma.master.web.app import ROUTES
 from tests.unit.api.test_api_users import path_of
 
 if TYPE_CHECKING:

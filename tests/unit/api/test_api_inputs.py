@@ -12,10 +12,10 @@ from aiohttp import web
 from hypothesis import given
 from hypothesis import strategies as st
 
-from depalma.api.problems import Problem
-from depalma.api.request_parsing import duration_s, integer, read_body
+from depalma.master.api.problems import Problem
+from depalma.master.api.request_parsing import duration_s, integer, read_body
 from depalma.model import Payload
-from depalma.model.wire import KEEP_ALIVE, BadFrame, FrameReader, ResultBatch, TaskResult, frame
+from depalma.model.protocols.results import KEEP_ALIVE, BadFrame, FrameReader, ResultBatch, TaskResult, frame
 
 
 @pytest.mark.parametrize(

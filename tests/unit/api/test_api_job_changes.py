@@ -2,7 +2,7 @@
 
 import pytest
 
-from depalma.config import Settings
+from depalma.common.config import Settings
 from tests.unit.api.test_api_users import SECRET, WORDS
 from tests.unit.api.test_api_users import lab as lab
 

@@ -11,9 +11,9 @@ import msgspec
 import pytest
 
 from depalma import items
+from depalma.master.state import request_dedup as state_requests
+from depalma.master.state.commands import CancelJobs, SubmitJob
 from depalma.model import JobSpec, Payload
-from depalma.state import request_dedup as state_requests
-from depalma.state.commands import CancelJobs, SubmitJob
 
 if TYPE_CHECKING:
     from conftest import Bench  # type: ignore[import-not-found]

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from depalma.api.listener import ServerKeys
+from depalma.common.security.certificates import CertificateAuthority, CertificateFiles
+from depalma.common.security.trust import Trust, context_of
 from depalma.errors import ConfigError
-from depalma.security.certificates import CertificateAuthority, CertificateFiles
-from depalma.security.trust import Trust, context_of
+from depalma.master.api.listener import ServerKeys
 from tests.support.certificates import CLUSTER, throwaway_secrets
 
 LONG_AGO = datetime.now(UTC) - timedelta(days=30)

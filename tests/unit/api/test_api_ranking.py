@@ -14,17 +14,17 @@ import msgspec
 import pytest
 
 from depalma import items
-from depalma.api.views import ranking
-from depalma.client.ranking import flat_table
-from depalma.config import Settings
-from depalma.jobarchive import record as records
-from depalma.jobarchive.arguments import without_secrets
-from depalma.jobarchive.curve_collector import CurveCollector, CurveSource
+from depalma.client.jobs.ranking import flat_table
+from depalma.common.config import Settings
+from depalma.master.api.views import ranking
+from depalma.master.jobarchive import record as records
+from depalma.master.jobarchive.arguments import without_secrets
+from depalma.master.jobarchive.curve_collector import CurveCollector, CurveSource
+from depalma.master.state.steps import BATCH, at_once
 from depalma.model import Payload
-from depalma.model.progress import AttemptCurves
-from depalma.model.ranking import RankedTasks
-from depalma.model.reported_values import packed_values
-from depalma.state.steps import BATCH, at_once
+from depalma.model.output.progress import AttemptCurves
+from depalma.model.output.ranking import RankedTasks
+from depalma.model.output.reported_values import packed_values
 from tests.support.maps import map_task
 from tests.support.seeds import SEED
 from tests.unit.api.conftest import Bench
@@ -122,7 +122,7 @@ async def test_the_ends_of_names_are_the_first_rows_of_their_rankings(bench: Ben
 
 
 async def test_jobs_are_sorted_by_their_best_task(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("depalma.jobarchive.matches._JOBS_AT_ONCE", 1)
+    monkeypatch.setattr("depalma.master.jobarchive.matches._JOBS_AT_ONCE", 1)
     for ends in (good(0.2, 0.9), [("failed", {"loss": 0.0})], good(0.5, 0.1), [("succeeded", {})]):
         sweep(bench, ends)
     await forget(bench, 3, 4)

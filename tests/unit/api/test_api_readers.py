@@ -8,12 +8,12 @@ import time
 import pytest
 from msgspec.structs import replace
 
-from depalma.config import Settings
-from depalma.leader.timers import tick_of
+from depalma.common.config import Settings
+from depalma.master.leader.timers import tick_of
+from depalma.master.state import commands as c
+from depalma.master.state.commands.base import Origin
 from depalma.model import JobSpec
 from depalma.model.jobs import DataVersion
-from depalma.state import commands as c
-from depalma.state.commands.base import Origin
 from tests.unit.api.conftest import wait_until
 from tests.unit.api.test_api_users import JOB, WORDS, Lab, token_of
 from tests.unit.api.test_api_users import lab as lab

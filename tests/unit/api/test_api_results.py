@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from depalma.model import Payload
-from depalma.model.wire import FrameReader, ResultBatch
+from depalma.model.protocols.results import FrameReader, ResultBatch
 
 if TYPE_CHECKING:
     from conftest import Bench  # type: ignore[import-not-found]

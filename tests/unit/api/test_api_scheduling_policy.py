@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from depalma.state.commands import SetQuota
+from depalma.master.state.commands import SetQuota
 from tests.unit.api.test_option_paths import Lab, lab
 
 __all__ = ["lab"]

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from depalma import items
+from depalma.master.state.commands import HostLost
 from depalma.model import Payload, ProcessView
-from depalma.model.output_tail import AttemptTail, OutputTail, pack
-from depalma.state.commands import HostLost
+from depalma.model.output.tail import AttemptTail, OutputTail, pack
 
 if TYPE_CHECKING:
     from conftest import Agent, Bench  # type: ignore[import-not-found]

@@ -19,22 +19,22 @@ from typing import TYPE_CHECKING, Any
 import aiohttp
 import pytest
 
-from depalma.api.app import API
-from depalma.api.problems import Problem
-from depalma.api.route import Permission, Route
-from depalma.api.routes.users import note_uses
-from depalma.backup.master_directories import restore
-from depalma.backup.secrets_removal import remove_secrets
-from depalma.backup.snapshot_inspection import inspect, load
-from depalma.config import Settings
+from depalma.common.config import Settings
+from depalma.common.files import archive
+from depalma.common.security.tokens import task_token, token_hash
 from depalma.errors import DepalmaError
-from depalma.files import archive
+from depalma.master.api.app import API
+from depalma.master.api.problems import Problem
+from depalma.master.api.route import Permission, Route
+from depalma.master.api.routes.users import note_uses
+from depalma.master.backup.master_directories import restore
+from depalma.master.backup.secrets_removal import remove_secrets
+from depalma.master.backup.snapshot_inspection import inspect, load
+from depalma.master.state import commands as c
+from depalma.master.state.snapshot import codec
+from depalma.master.state.snapshot.new_cluster import begin_anew
+from depalma.master.web.app import ROUTES
 from depalma.model import Payload, ProcessView
-from depalma.security.tokens import task_token, token_hash
-from depalma.state import commands as c
-from depalma.state.snapshot import codec
-from depalma.state.snapshot.new_cluster import begin_anew
-from depalma.web.app import ROUTES
 from tests.unit.api.test_api_exec import connected
 
 if TYPE_CHECKING:
@@ -105,7 +105,7 @@ async def lab(bench: Bench) -> Lab:
 def move_clock(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
     clock = SimpleNamespace(time=lambda: time.time() + seconds, monotonic=time.monotonic)
     for module in ("auth", "context"):
-        monkeypatch.setattr(f"depalma.api.{module}.time", clock)
+        monkeypatch.setattr(f"depalma.master.api.{module}.time", clock)
 
 
 # ---------------------------------------------------------------- all routes
@@ -263,7 +263,7 @@ async def test_refusals_and_logs_quote_no_secret(lab: Lab, caplog: pytest.LogCap
         assert SECRET not in str(await lab("ann", "POST /v1/jobs", JOB | {"env": env}, 400))
     for path, body in (("jobs", [JOB]), ("graphs", {"jobs": JOB}), ("schedules", {"job": [JOB]})):
         assert SECRET not in str(await lab("ann", f"POST /v1/{path}", body, 400))
-    monkeypatch.setattr("depalma.http_server._log_unreadable._next_s", float("-inf"))
+    monkeypatch.setattr("depalma.common.http_server._log_unreadable._next_s", float("-inf"))
     reader, writer = await asyncio.open_connection("127.0.0.1", int(lab.bench.url.rpartition(":")[2]))
     writer.write(f"GET /v1/jobs HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {SECRET}\r\r\n\r\n".encode())
     await reader.read()
@@ -385,7 +385,7 @@ async def test_a_user_adds_no_code_at_which_every_host_would_fail(lab: Lab) -> N
 
 
 async def test_a_name_in_the_code_log_is_of_whoever_was_first(lab: Lab, tmp_path: Path, monkeypatch: Any) -> None:
-    monkeypatch.setattr("depalma.api.code_names.ASK_S", 0.0)  # h1 has no agent
+    monkeypatch.setattr("depalma.master.api.code_names.ASK_S", 0.0)  # h1 has no agent
 
     async def add(who: str, name: str, member: str = "", *, requirements: bool = False) -> int:
         file = tmp_path / "w-1-py3-none-any.whl"
@@ -498,7 +498,7 @@ async def test_a_sign_in_ends_alone_and_the_log_names_who_acted(lab: Lab) -> Non
 
 
 async def test_sign_ins_are_bounded_and_end_with_a_restore(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("depalma.state.handlers.users.MAX_SIGN_INS", 3)
+    monkeypatch.setattr("depalma.master.state.handlers.users.MAX_SIGN_INS", 3)
     state, of_bob = lab.bench.master.state, await lab.sign_in("bob")
     oldest, *newer = [await lab.sign_in("ann") for _ in range(4)]
     await lab(oldest, "GET /v1/jobs", None, 401)

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import pytest
 
-from depalma.api.app import API
+from depalma.master.api.app import API
+from depalma.master.state.commands import AckCode
+from depalma.master.web.app import ROUTES
 from depalma.model import CodeView, EventView, HostView, LoadFigures, LoadHistory, LoadPoint, MasterView, Report
-from depalma.model.code_tree import code_tree_at, sign, tree_digest
-from depalma.state.commands import AckCode
-from depalma.web.app import ROUTES
+from depalma.model.software.code_tree import code_tree_at, sign, tree_digest
 
 if TYPE_CHECKING:
     from conftest import Agent, Bench  # type: ignore[import-not-found]
@@ -47,7 +47,7 @@ async def test_agents_are_asked_for_the_history_of_their_load(
     bench: Bench, agent: Agent, connect: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        "depalma.api.routes.hosts.ASK_S", 3.0
+        "depalma.master.api.routes.hosts.ASK_S", 3.0
     )  # h2 is waited for so long, and h1 may stand still meanwhile
     figures = LoadFigures(cpu_percent=50.0)
     agent.history = LoadHistory(100.0, 5.0, (LoadPoint(105.0, 5, figures, figures),))
@@ -326,8 +326,8 @@ async def test_totals_follow_jobs_that_are_retried(bench: Bench) -> None:
 
 
 async def test_totals_follow_jobs_to_their_end_and_out_of_history(bench: Bench) -> None:
-    from depalma.api.job_totals import JobTotals
-    from depalma.state.commands import ForgetJobs
+    from depalma.master.api.job_totals import JobTotals
+    from depalma.master.state.commands import ForgetJobs
 
     async def counted() -> tuple[dict[str, int], int]:
         totals._fresh_until = 0.0
@@ -346,7 +346,7 @@ async def test_totals_follow_jobs_to_their_end_and_out_of_history(bench: Bench) 
 
 
 async def test_counting_many_jobs_does_not_block_the_event_loop(bench: Bench) -> None:
-    from depalma.api import job_totals as module
+    from depalma.master.api import job_totals as module
 
     many = 5 * module._SLICE
     for _ in range(many):

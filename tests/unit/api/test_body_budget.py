@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 import pytest
 
 from depalma import Client
-from depalma.api import body_budget
-from depalma.api.app import API
-from depalma.config import MasterConfig
+from depalma.common.config import MasterConfig
+from depalma.master.api import body_budget
+from depalma.master.api.app import API
 from tests.support.one_master import eventually
 from tests.unit.api.test_api_arriving_bytes import manifest_of
 from tests.unit.api.test_api_users import JOB, Lab, lab
@@ -137,7 +137,7 @@ async def test_refused_and_broken_bodies_are_freed_without_the_garbage_collector
             await uses(lab.bench, SIZE)
             writer.close()
             await uses(lab.bench, 0)
-        snapshot = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/depalma/api/*")])
+        snapshot = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/depalma/master/api/*")])
     finally:
         tracemalloc.stop()
         gc.enable()

@@ -13,10 +13,10 @@ import pytest
 from depalma import items
 from depalma.ctl.map.command import _SHELL_OPERATOR
 from depalma.errors import Rejected
-from depalma.model.arrays import indices_of
-from depalma.model.images import IMAGE_COMMAND
-from depalma.model.submit_directory import may_run_at_caller
-from depalma.model.typed_commands import SCRIPT_START, argv_of
+from depalma.model.data.submit_directory import may_run_at_caller
+from depalma.model.software.images import IMAGE_COMMAND
+from depalma.model.submission.arrays import indices_of
+from depalma.model.submission.typed_commands import SCRIPT_START, argv_of
 from tests.support.seeds import SEED
 from tests.unit.api.test_copies import Ctl, ctl, lab
 from tests.unit.api.test_option_paths import Lab

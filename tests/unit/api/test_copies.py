@@ -12,10 +12,10 @@ import msgspec
 import pytest
 
 from depalma import items
-from depalma.api.form_scripts import FormScript, form_script
-from depalma.client.login import login_name
+from depalma.client.connecting.login import login_name
+from depalma.master.api.form_scripts import FormScript, form_script
 from depalma.model import Dependency, JobSpec
-from depalma.model.arrays import indices_of
+from depalma.model.submission.arrays import indices_of
 from tests.unit.api.test_option_paths import Lab, lab
 
 __all__ = ["lab"]

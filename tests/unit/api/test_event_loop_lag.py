@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from depalma.api.event_loop_lag import BOUNDS_S, PERIOD_S, EventLoopLag
+from depalma.master.api.event_loop_lag import BOUNDS_S, PERIOD_S, EventLoopLag
 
 
 async def until(condition: Callable[[], object]) -> None:

@@ -16,10 +16,10 @@ import pytest
 
 import depalma
 from depalma import AsyncClient, Client
-from depalma.api.context import Api
-from depalma.api.problems import Problem
-from depalma.client import single_calls
+from depalma.client.submission import single_calls
 from depalma.errors import Rejected
+from depalma.master.api.context import Api
+from depalma.master.api.problems import Problem
 from tests.support.images import member, tar_of
 from tests.unit.api.test_option_paths import Lab, lab
 

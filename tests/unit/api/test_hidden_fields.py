@@ -9,18 +9,18 @@ import msgspec
 import pytest
 from msgspec import Struct, structs
 
-from depalma.api.caller import NOBODY, Caller
-from depalma.api.redaction import Redaction, shown_to, structs_in
-from depalma.api.route import Permission
+from depalma.master.api.caller import NOBODY, Caller
+from depalma.master.api.redaction import Redaction, shown_to, structs_in
+from depalma.master.api.route import Permission
+from depalma.master.web.app import ROUTES
 from depalma.model import EventView, JobSpec, Payload
-from depalma.model.checkpoints import UnusedCheckpoint
-from depalma.model.images import Image, ImageAnswer, PlatformImage
-from depalma.model.job_changes import JobChanges
-from depalma.model.users import HIDDEN
-from depalma.model.visibility import AUDIENCES, Audience, audience_of
-from depalma.web.app import ROUTES
+from depalma.model.api.users import HIDDEN
+from depalma.model.api.visibility import AUDIENCES, Audience, audience_of
+from depalma.model.data.checkpoints import UnusedCheckpoint
+from depalma.model.software.images import Image, ImageAnswer, PlatformImage
+from depalma.model.submission.job_changes import JobChanges
 
-ADVICE = "say in depalma/model/visibility.py who may see each field"
+ADVICE = "say in depalma/model/api/visibility.py who may see each field"
 
 
 def reachable(annotations: Iterable[Any]) -> set[type[Struct]]:

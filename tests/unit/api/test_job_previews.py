@@ -10,11 +10,11 @@ from typing import Any
 import click
 import pytest
 
-from depalma.api.job_actions import DONE
-from depalma.client.login import login_name
+from depalma.client.connecting.login import login_name
 from depalma.errors import Rejected
+from depalma.master.api.job_actions import DONE
+from depalma.master.state.commands import CancelJobs, HoldJobs, SuspendJobs
 from depalma.model import Dependency
-from depalma.state.commands import CancelJobs, HoldJobs, SuspendJobs
 from tests.support.seeds import SEED
 from tests.unit.api.test_option_paths import Lab, lab
 
@@ -168,7 +168,7 @@ async def test_the_command_line_asks_from_the_preview_and_again_if_it_has_change
 
 @pytest.mark.parametrize("most_characters", [4000, 0])
 async def test_a_search_never_acts_on_a_job_that_was_not_shown(bench, monkeypatch, most_characters: int) -> None:
-    monkeypatch.setattr("depalma.api.previews._MOST_CHARACTERS", most_characters)
+    monkeypatch.setattr("depalma.master.api.previews._MOST_CHARACTERS", most_characters)
     jobs = [bench.submit(user="ann") for _ in range(30)]
     await bench.post("/v1/jobs/cancel", {"jobs": [job for job in jobs if job != 7]})
     body = {"action": "retry", "search": {"state": "cancelled"}, "newest": 30}

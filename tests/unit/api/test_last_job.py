@@ -13,15 +13,15 @@ import click
 import pytest
 
 import depalma
-from depalma.backup.secrets_removal import _pieces
-from depalma.client.login import login_name
+from depalma.client.connecting.login import login_name
 from depalma.ctl import ids
 from depalma.ctl.main import cli
 from depalma.ctl.session import CliSession
 from depalma.errors import Rejected
-from depalma.model.in_task import JOB_USER
-from depalma.model.users import HIDDEN
-from depalma.state.snapshot import codec
+from depalma.master.backup.secrets_removal import _pieces
+from depalma.master.state.snapshot import codec
+from depalma.model.api.users import HIDDEN
+from depalma.model.attempts.in_task import JOB_USER
 from tests.unit.api.test_api_users import JOB, token_of
 from tests.unit.api.test_option_paths import Lab, lab
 
@@ -143,6 +143,6 @@ async def test_a_user_without_jobs_gets_nobody_elses(lab: Lab) -> None:
 
 
 def test_the_page_makes_every_removal_with_the_function_that_names_the_owner() -> None:
-    scripts = (Path(depalma.__file__).parent / "web" / "static").rglob("*.js")
+    scripts = (Path(depalma.__file__).parent / "master/web/static").rglob("*.js")
     with_own_title = {path.name for path in scripts if re.search(r"title: .(Remove|Delete)", path.read_text())}
     assert with_own_title == {"actions.js", "host.js", "users.js"}  # Hosts and users have no owner.

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from depalma.model.job_paths import SubmitDirectory
+from depalma.model.data.job_paths import SubmitDirectory
 from depalma.model.jobs import Parent
 from tests.unit.api.conftest import Bench
 

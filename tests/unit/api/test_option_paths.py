@@ -22,15 +22,15 @@ from click.testing import CliRunner
 from msgspec.structs import asdict, replace
 
 from depalma import Client
-from depalma.client import specs
-from depalma.client.job_fields import OptionError, fields_of
 from depalma.client.options import FunctionOptions, JobOptions
+from depalma.client.submission import specs
+from depalma.client.submission.job_fields import OptionError, fields_of
 from depalma.ctl.main import cli
 from depalma.errors import Rejected
-from depalma.model.in_task import AGENT_SOCKET, JOB_USER
+from depalma.master.state.commands import TickSchedule
+from depalma.model.attempts.in_task import AGENT_SOCKET, JOB_USER
 from depalma.model.jobs import OPTIONS, Dependency, JobSpec, Parent
 from depalma.model.options import Option
-from depalma.state.commands import TickSchedule
 
 pytestmark = pytest.mark.one_python
 
@@ -272,7 +272,9 @@ def test_an_inner_parallel_needs_nothing_of_the_callers_machine(
 ) -> None:
     from depalma.integrations.joblib_backend import DepalmaBackend  # The first stage has no joblib.
 
-    monkeypatch.setattr("depalma.own_variables.inherited", os.environ.copy)  # Those that pytest has set would travel.
+    monkeypatch.setattr(
+        "depalma.common.own_variables.inherited", os.environ.copy
+    )  # Those that pytest has set would travel.
     options = {name: "sub" if name == "cwd" else sample_of(OPTIONS[name]).value}
     expected = specs.function_job("m:f", [], options=options if OPTIONS[name].nested else {})
     sent = pickle.dumps(DepalmaBackend(**options).get_nested_backend()[0])

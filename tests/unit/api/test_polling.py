@@ -5,9 +5,9 @@ import contextlib
 
 import pytest
 
-from depalma.api import long_responses
-from depalma.blob_files.errors import Unreachable
-from depalma.blob_files.shared_tasks import SharedTasks
+from depalma.common.blob_files.errors import Unreachable
+from depalma.common.blob_files.shared_tasks import SharedTasks
+from depalma.master.api import long_responses
 
 POLL_S = 0.1
 ROUND_TRIP_S = 0.002

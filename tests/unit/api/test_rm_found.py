@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
-from depalma.client.login import login_name
+from depalma.client.connecting.login import login_name
+from depalma.master.state.commands import SetJobs
 from depalma.model import Dependency
-from depalma.model.job_changes import JobChanges
-from depalma.state.commands import SetJobs
+from depalma.model.submission.job_changes import JobChanges
 from tests.unit.api.test_option_paths import Lab, lab
 
 __all__ = ["lab"]

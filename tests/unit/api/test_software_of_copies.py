@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.api.copied_software import check_software, completed_image_changes
-from depalma.api.problems import Problem
+from depalma.master.api.copied_software import check_software, completed_image_changes
+from depalma.master.api.problems import Problem
 from depalma.model import JobSpec
-from depalma.model.images import Image
 from depalma.model.jobs import Project
+from depalma.model.software.images import Image
 
 ON_HOST = {"python": "3.12"}
 IN_IMAGE = {"image": Image("old", python="3.12")}

@@ -20,24 +20,24 @@ from aiohttp import test_utils, web
 from msgspec import inspect
 from msgspec.structs import replace
 
-from depalma.api.route import Route
-from depalma.backup import snapshot_inspection
-from depalma.backup.secrets_removal import remove_secrets
-from depalma.backup.snapshot_inspection import load
-from depalma.config import Settings
-from depalma.leader import mail
-from depalma.leader.webhook_delivery import WebhookDelivery
+from depalma.common.config import Settings
+from depalma.common.security.tokens import task_token
+from depalma.master.api.route import Route
+from depalma.master.backup import snapshot_inspection
+from depalma.master.backup.secrets_removal import remove_secrets
+from depalma.master.backup.snapshot_inspection import load
+from depalma.master.leader import mail
+from depalma.master.leader.webhook_delivery import WebhookDelivery
+from depalma.master.state import commands as c
+from depalma.master.state.commands.base import Origin
+from depalma.master.state.commands.code import FailQueuedTasks
+from depalma.master.web.app import ROUTES
+from depalma.master.web.watchers import MAX_WATCHES
 from depalma.model import JobSpec, Payload, ProcessView
-from depalma.model.job_paths import SlurmScript
-from depalma.model.mail import MAIL_WEBHOOK
-from depalma.model.visibility import Audience
-from depalma.model.working_directory import DirectoryReport
-from depalma.security.tokens import task_token
-from depalma.state import commands as c
-from depalma.state.commands.base import Origin
-from depalma.state.commands.code import FailQueuedTasks
-from depalma.web.app import ROUTES
-from depalma.web.watchers import MAX_WATCHES
+from depalma.model.api.visibility import Audience
+from depalma.model.data.job_paths import SlurmScript
+from depalma.model.data.working_directory import DirectoryReport
+from depalma.model.submission.mail import MAIL_WEBHOOK
 from tests.unit.api.conftest import SECRETS, Agent, Bench, wait_until
 from tests.unit.api.markers import Markers
 from tests.watching import watching
@@ -221,7 +221,9 @@ async def webhook_bodies(bench: Bench) -> AsyncIterator[list[bytes]]:
 async def scene(
     bench: Bench, agent: Agent, webhook_bodies: list[bytes], patience: None, monkeypatch: pytest.MonkeyPatch
 ) -> Scene:
-    monkeypatch.setattr("depalma.api.views.progress._ANSWER_S", 0.01)  # This agent has no curves, and never answers.
+    monkeypatch.setattr(
+        "depalma.master.api.views.progress._ANSWER_S", 0.01
+    )  # This agent has no curves, and never answers.
     bench.master.apply(c.QueueMail(time.time()))
     made = Scene(bench)
     await made.add_callers()

@@ -6,9 +6,9 @@ from math import inf
 import msgspec
 
 from depalma.agent.blobs.right_of_way import RightOfWay
-from depalma.blobs.master_copies import Claims, Turn
-from depalma.ctl.commands.doctor_storage import room_findings
-from depalma.model.storage import StorageView
+from depalma.ctl.commands.diagnosis.doctor_storage import room_findings
+from depalma.master.blobs.master_copies import Claims, Turn
+from depalma.model.data.storage import StorageView
 
 MIB = 2**20
 

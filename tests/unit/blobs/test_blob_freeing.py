@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from depalma import __version__
-from depalma.blob_files import read_leases
-from depalma.blobs.data_locations import DataLocations
-from depalma.blobs.freeing import FreeingRequest
-from depalma.blobs.host_links import HostLink
+from depalma.common.blob_files import read_leases
+from depalma.master.blobs.data_locations import DataLocations
+from depalma.master.blobs.freeing import FreeingRequest
+from depalma.master.blobs.host_links import HostLink
+from depalma.master.state import commands as c
 from depalma.model import HostFacts, JobSpec
-from depalma.model.blob_protocol import AskUse, Call, Drop, Holding, Holdings, Reply
-from depalma.state import commands as c
+from depalma.model.protocols.blobs import AskUse, Call, Drop, Holding, Holdings, Reply
 from tests.unit.blobs.test_blob_upkeep import Clock, Keeping
 from tests.unit.blobs.test_chunked_blobs import MANIFEST, store
 

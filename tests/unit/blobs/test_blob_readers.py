@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from depalma import __version__
-from depalma.api.caller import Caller
-from depalma.blobs import readers
-from depalma.blobs.readers import Readers
+from depalma.master.api.caller import Caller
+from depalma.master.blobs import readers
+from depalma.master.blobs.readers import Readers
+from depalma.master.state import commands as c
 from depalma.model import HostFacts, JobSpec, Payload, Report
-from depalma.model.sources import Source, SourceGroup
-from depalma.state import commands as c
+from depalma.model.submission.sources import Source, SourceGroup
 from tests.unit.blobs.test_blob_upkeep import Keeping
 
 ADA, BOB = (Caller("user", "personal", name=name, others="list") for name in ("ada", "bob"))

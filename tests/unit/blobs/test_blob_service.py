@@ -14,8 +14,8 @@ import pytest
 from aiohttp import web
 
 from depalma import items
-from depalma.blobs.service import TRUST_S, BadBlob, BlobService, BlobStore, NoMajority, UnknownBlob
-from depalma.local.directory import free_ports
+from depalma.deploy.local.directory import free_ports
+from depalma.master.blobs.service import TRUST_S, BadBlob, BlobService, BlobStore, NoMajority, UnknownBlob
 from tests.support.one_master import eventually
 
 TOKEN = "m" * 64
@@ -68,8 +68,8 @@ class Node:
 @pytest.fixture
 async def nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[list[Node]]:
     patient = aiohttp.ClientTimeout(total=60)  # this process may stand still for longer than a master is waited for
-    monkeypatch.setattr("depalma.blobs.service._TIMEOUT", patient)
-    monkeypatch.setattr("depalma.blobs.service._HEAD_TIMEOUT", patient)
+    monkeypatch.setattr("depalma.master.blobs.service._TIMEOUT", patient)
+    monkeypatch.setattr("depalma.master.blobs.service._HEAD_TIMEOUT", patient)
     ports = free_ports(3)
     urls = {f"m{n}": f"http://127.0.0.1:{port}" for n, port in enumerate(ports, 1)}
     nodes = [
@@ -200,7 +200,7 @@ async def test_who_has_a_blob_is_asked_again_after_a_while(nodes: list[Node], mo
 
     begin_s = time.monotonic()
     later = SimpleNamespace(monotonic=lambda: begin_s + TRUST_S + 1)
-    monkeypatch.setattr("depalma.blobs.service.time", later)
+    monkeypatch.setattr("depalma.master.blobs.service.time", later)
     await nodes[0].blobs.ensure_majority(DIGEST)
     assert holders(nodes) >= 2
 
@@ -247,7 +247,7 @@ async def test_a_large_upload_that_fails_leaves_nothing(nodes: list[Node], tmp_p
 
 
 async def test_peers_that_fall_behind_get_a_large_blob_afterwards(nodes: list[Node], monkeypatch) -> None:
-    monkeypatch.setattr("depalma.blobs.relay.BEHIND_BYTES", 1000)
+    monkeypatch.setattr("depalma.master.blobs.relay.BEHIND_BYTES", 1000)
     await nodes[2].stop()
 
     await nodes[0].blobs.put(in_halves(nodes[:1], LARGE[2**20 :]), LARGE_DIGEST, len(LARGE))

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from depalma.blobs import store as blobstore
-from depalma.blobs.store import BadBlob, BlobStore, is_digest
+from depalma.master.blobs import store as blobstore
+from depalma.master.blobs.store import BadBlob, BlobStore, is_digest
 
 LIMIT = 10 * 2**20
 

@@ -12,19 +12,19 @@ import msgspec
 import pytest
 
 from depalma import __version__, items
-from depalma.blobs import references, upkeep
-from depalma.blobs.attached import durable_blobs_of
-from depalma.blobs.service import BlobService, BlobStore
-from depalma.blobs.upkeep import BlobUpkeep
-from depalma.blobs.uploads import Sender
-from depalma.files.chunking import manifest_of
+from depalma.common.files.chunking import manifest_of
+from depalma.master.blobs import references, upkeep
+from depalma.master.blobs.attached import durable_blobs_of
+from depalma.master.blobs.service import BlobService, BlobStore
+from depalma.master.blobs.upkeep import BlobUpkeep
+from depalma.master.blobs.uploads import Sender
+from depalma.master.state import commands as c
+from depalma.master.state.jobs import Job
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.master.state.snapshot import new_cluster
 from depalma.model import HostFacts, JobSpec, Payload, Report
-from depalma.model.attachments import Attached, header
-from depalma.model.manifests import Manifest, chunk_hash
-from depalma.state import commands as c
-from depalma.state.jobs import Job
-from depalma.state.machine import ClusterStateMachine
-from depalma.state.snapshot import new_cluster
+from depalma.model.data.attachments import Attached, header
+from depalma.model.data.manifests import Manifest, chunk_hash
 
 GRACE_S = 600.0
 
@@ -84,8 +84,8 @@ async def keeping(tmp_path: Path) -> AsyncIterator[Keeping]:
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     made = Clock()
     monkeypatch.setattr(upkeep, "time", made)
-    monkeypatch.setattr("depalma.blobs.service.time", made)
-    monkeypatch.setattr("depalma.blobs.uploads.time", made)
+    monkeypatch.setattr("depalma.master.blobs.service.time", made)
+    monkeypatch.setattr("depalma.master.blobs.uploads.time", made)
     return made
 
 
@@ -196,7 +196,7 @@ async def test_a_scan_covers_changed_jobs_only_and_does_not_block_the_event_loop
         seen.append(job.id)
         return new_cluster.blobs_of_job(job)
 
-    monkeypatch.setattr("depalma.blobs.references.blobs_of_job", blobs_of_job)
+    monkeypatch.setattr("depalma.master.blobs.references.blobs_of_job", blobs_of_job)
     referenced = keeping.upkeep.referenced
 
     async def look() -> tuple[set[str], list[int]]:

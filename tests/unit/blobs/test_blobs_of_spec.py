@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from msgspec import inspect
 
+from depalma.master.state.snapshot.new_cluster import blobs_of_spec
 from depalma.model import JobSpec, Payload
-from depalma.state.snapshot.new_cluster import blobs_of_spec
 
 DIGEST = "a" * 64
 

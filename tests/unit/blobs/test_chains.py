@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from depalma.agent.blobs.chain_fetch import ChainFetch
-from depalma.blob_files.chunked_files import ChunkedFiles
-from depalma.blobs.chains import LONGEST_CHAIN, Chains
+from depalma.common.blob_files.chunked_files import ChunkedFiles
+from depalma.master.blobs.chains import LONGEST_CHAIN, Chains
 from tests.unit.blobs.test_chunked_blobs import DATA, DIGEST, MANIFEST, damage, store
 
 MB = 1_000_000

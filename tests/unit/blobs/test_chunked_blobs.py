@@ -16,13 +16,13 @@ import pytest
 
 from depalma.agent.blobs import peers
 from depalma.agent.blobs.blob_cache import BlobCache, Cost, Derived
-from depalma.blob_files.chunked_files import ChunkedFiles
-from depalma.blob_files.errors import BadBlob, NoRoom, Unreachable
-from depalma.blob_files.pulling import pull
-from depalma.blobs import backup
 from depalma.client.http.connections import HttpConnection
-from depalma.model.blob_protocol import Admit
-from depalma.model.manifests import Manifest, chunk_hash, format_numbers, parse_numbers
+from depalma.common.blob_files.chunked_files import ChunkedFiles
+from depalma.common.blob_files.errors import BadBlob, NoRoom, Unreachable
+from depalma.common.blob_files.pulling import pull
+from depalma.master.blobs import backup
+from depalma.model.data.manifests import Manifest, chunk_hash, format_numbers, parse_numbers
+from depalma.model.protocols.blobs import Admit
 
 CHUNK_BYTES = 10
 #: Four batches of small chunks.
@@ -125,7 +125,7 @@ async def test_chunks_are_reused_only_from_the_blobs_that_are_allowed(machines: 
 async def test_a_fetch_goes_on_with_the_source_that_is_sound(
     machines: list[ChunkedFiles], monkeypatch: pytest.MonkeyPatch, is_fresh: bool
 ) -> None:
-    monkeypatch.setattr("depalma.blob_files.chunked_files.FRESH_S", 3600.0 if is_fresh else 0.0)
+    monkeypatch.setattr("depalma.common.blob_files.chunked_files.FRESH_S", 3600.0 if is_fresh else 0.0)
     damaged, sound, target = machines
     await store(damaged)
     await store(sound)
@@ -261,7 +261,7 @@ def test_the_memory_of_batches_is_used_again_without_page_faults() -> None:
     program = """
 import resource
 from concurrent.futures import ThreadPoolExecutor
-from depalma.files.buffers import BATCH_BYTES, reuse_freed_memory
+from depalma.common.files.buffers import BATCH_BYTES, reuse_freed_memory
 
 def page_faults(_):
     before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt

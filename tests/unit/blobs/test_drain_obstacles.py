@@ -6,11 +6,11 @@ import asyncio
 
 import pytest
 
-from depalma.blobs.data_locations import DataLocations
-from depalma.blobs.host_copies import HostCopies
-from depalma.blobs.host_links import HostLink, HostLinks
-from depalma.model.blob_protocol import Holding, Holdings
-from depalma.state import commands as c
+from depalma.master.blobs.data_locations import DataLocations
+from depalma.master.blobs.host_copies import HostCopies
+from depalma.master.blobs.host_links import HostLink, HostLinks
+from depalma.master.state import commands as c
+from depalma.model.protocols.blobs import Holding, Holdings
 from tests.unit.state.conftest import Bench
 
 

@@ -15,13 +15,13 @@ from depalma import __version__
 from depalma.agent.blobs import blob_cache, note_orders
 from depalma.agent.blobs.blob_cache import BlobCache
 from depalma.agent.blobs.blob_transfer import BlobTransfer
-from depalma.blobs.data_locations import DataLocations
-from depalma.blobs.host_links import HostLink
-from depalma.files.chunking import manifest_of
+from depalma.common.files.chunking import manifest_of
+from depalma.master.blobs.data_locations import DataLocations
+from depalma.master.blobs.host_links import HostLink
+from depalma.master.state import commands as c
 from depalma.model import HostFacts
-from depalma.model.blob_protocol import Call, Drop, Holdings, Reply
-from depalma.model.checkpoints import HOLD_S, CommitNote
-from depalma.state import commands as c
+from depalma.model.data.checkpoints import HOLD_S, CommitNote
+from depalma.model.protocols.blobs import Call, Drop, Holdings, Reply
 from tests.unit.blobs import test_blob_upkeep
 from tests.unit.blobs.test_blob_upkeep import Keeping
 

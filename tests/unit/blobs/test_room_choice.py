@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from depalma.blobs.room_choice import Shortage, jobs_to_delete
-from depalma.state.steps import at_once
+from depalma.master.blobs.room_choice import Shortage, jobs_to_delete
+from depalma.master.state.steps import at_once
 
 SIZES = {"a": 1, "b": 1, "c": 1, "d": 2, "L": 10}
 

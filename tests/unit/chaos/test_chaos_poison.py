@@ -7,9 +7,9 @@ from random import Random
 import pytest
 
 from chaos.poison import fuzz, poison
+from depalma.master.state import commands as c
+from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import JobSpec
-from depalma.state import commands as c
-from depalma.state.machine import ClusterStateMachine
 
 REAL = [
     c.encode(c.SubmitJob("r1", JobSpec(kind="command", argv=("/bin/true",), hold=True, open=True), 1.0)),

@@ -13,9 +13,9 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from depalma.model.exec_protocol import ProtocolViolation
-from depalma.streams.channels import FIRST_WINDOW_BYTES, MAX_CHANNELS, Channel, ChannelError, Channels
-from depalma.streams.stream import Stream, dial
+from depalma.common.streams.channels import FIRST_WINDOW_BYTES, MAX_CHANNELS, Channel, ChannelError, Channels
+from depalma.common.streams.stream import Stream, dial
+from depalma.model.protocols.exec_sessions import ProtocolViolation
 
 
 class Ends:

@@ -10,12 +10,13 @@ import pytest
 import yaml
 
 from depalma import LocalCluster
-from depalma.client import contexts, specs
-from depalma.client.graphs import GraphError, specs_of
+from depalma.client.connecting import contexts
 from depalma.client.methods.cluster import ClusterMethods
 from depalma.client.methods.hosts import HostMethods
 from depalma.client.methods.jobs import JobMethods, ids_of
 from depalma.client.methods.webhooks import WebhookMethods
+from depalma.client.submission import specs
+from depalma.client.submission.graphs import GraphError, specs_of
 from depalma.errors import ConfigError
 
 #: option, its value in YAML, what the refusal says besides the option's name

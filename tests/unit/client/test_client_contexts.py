@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from depalma.client import context_file, contexts
-from depalma.client.context_file import Context, Contexts
-from depalma.client.contexts import resolve
+from depalma.client.connecting import context_file, contexts
+from depalma.client.connecting.context_file import Context, Contexts
+from depalma.client.connecting.contexts import resolve
 from depalma.errors import ConfigError
 
 URL = "http://10.0.0.1:7070"

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from depalma.client.client import Client
-from depalma.client.futures import LoneFuture
+from depalma.client.executors.futures import LoneFuture
 from depalma.errors import DepalmaError
 from depalma.model import Payload
-from depalma.model.wire import TaskResult
+from depalma.model.protocols.results import TaskResult
 
 
 def test_a_result_that_comes_when_the_program_ends_is_an_error() -> None:

@@ -12,8 +12,8 @@ import pytest
 
 import depalma
 from depalma import Client, Executor, JobHandle, errors
-from depalma.client import option_checks, specs
 from depalma.client.client import newest_open_client
+from depalma.client.submission import option_checks, specs
 
 
 def test_help_shows_the_classes_and_what_is_documented_can_be_imported() -> None:
@@ -22,7 +22,7 @@ def test_help_shows_the_classes_and_what_is_documented_can_be_imported() -> None
         assert f"class {name}(" in text
     docs = Path(__file__).parents[3] / "docs"
     pages = "".join(page.read_text() for page in (docs / "python.md", *docs.glob("python/*.md")))
-    files = (*Path(depalma.__file__).parent.glob("client/*.py"), Path(errors.__file__))
+    files = (*Path(depalma.__file__).parent.glob("client/**/*.py"), Path(errors.__file__))
     ours = {name for file in files for name in re.findall(r"^class (\w+)", file.read_text(), re.MULTILINE)}
     ours.remove("BrokenProcessPool")  # The pages mean its base in the standard library.
     assert ours & set(re.findall(r"`(\w+)", pages)) <= set(dir(depalma))
@@ -64,7 +64,7 @@ def test_showing_things_waits_neither_for_an_election_nor_for_a_frozen_master(pl
 
 
 def test_what_is_shown_stays_text(play: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("depalma.client.display.GLANCE_S", 60)
+    monkeypatch.setattr("depalma.client.output.notebook_display.GLANCE_S", 60)
     master = dict.fromkeys(("term", "commit_index", "applied_index", "last_contact_s"), 0)
     master |= {"id": "<script>", "url": "", "role": "candidate", "state_hash": "", "version": ""}
     with Client([play.master(lambda seen: play.answer({"masters": [master]})).url], token="t") as client:

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from depalma.client import specs
-from depalma.client.graph_entries import KEYWORDS
-from depalma.client.graphs import GraphError, GraphFile, JobGraph, resolved, specs_of
-from depalma.files import yaml_files
+from depalma.client.submission import specs
+from depalma.client.submission.graph_entries import KEYWORDS
+from depalma.client.submission.graphs import GraphError, GraphFile, JobGraph, resolved, specs_of
+from depalma.common.files import yaml_files
 from depalma.model import Dependency
 from depalma.model.jobs import OPTIONS
-from depalma.model.typed_commands import argv_of
+from depalma.model.submission.typed_commands import argv_of
 
 PREPARE = {"command": "make data"}
 

@@ -8,8 +8,8 @@ from urllib.parse import parse_qs, urlsplit
 
 import msgspec
 
-from depalma.client import calls
 from depalma.client.http.transport import Request, Response
+from depalma.client.jobs import calls
 from depalma.model import JobView, TaskCounts
 
 

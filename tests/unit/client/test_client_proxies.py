@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.client.contexts import resolve
+from depalma.client.connecting.contexts import resolve
 from depalma.client.http.transport import PROXY_TRIES, Endpoints, Exchange, Request, Response, Wait
 from depalma.errors import ConfigError
 

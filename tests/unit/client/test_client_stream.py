@@ -13,10 +13,10 @@ import pytest
 from chaos.waiting import TooLate
 from depalma.client.http.connections import ConnectionPool
 from depalma.client.http.transport import Endpoints
-from depalma.client.job_results import JobResults
-from depalma.client.stream import ResultStream
+from depalma.client.results.job_results import JobResults
+from depalma.client.results.stream import ResultStream
 from depalma.errors import DepalmaError
-from depalma.model.wire import KEEP_ALIVE, ResultBatch, TaskResult, frame
+from depalma.model.protocols.results import KEEP_ALIVE, ResultBatch, TaskResult, frame
 
 PATIENCE_S = 30.0
 
@@ -73,7 +73,7 @@ def feeds(play: Any) -> Iterator[Feeds]:
 
 @pytest.fixture
 def stream_of(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., ResultStream]]:
-    monkeypatch.setattr("depalma.client.stream._PREPARE_S", PATIENCE_S)
+    monkeypatch.setattr("depalma.client.results.stream._PREPARE_S", PATIENCE_S)
     made: list[tuple[ResultStream, ConnectionPool]] = []
 
     def make(*masters: Any, patience_s: float = 60.0, deadline_s: float = PATIENCE_S) -> ResultStream:
@@ -119,12 +119,12 @@ def test_a_gap_makes_it_ask_again(play: Any, feeds: Feeds, stream_of: Any) -> No
 def test_a_silent_master_is_left_for_another(
     play: Any, feeds: Feeds, stream_of: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("depalma.client.stream.SILENCE_S", 0.2)
+    monkeypatch.setattr("depalma.client.results.stream.SILENCE_S", 0.2)
 
     def frozen() -> Iterator[bytes]:
         yield KEEP_ALIVE
         wait_until(lambda: stream.session)  # it bears little from now on, and the next one much
-        monkeypatch.setattr("depalma.client.stream.SILENCE_S", 2 * PATIENCE_S)
+        monkeypatch.setattr("depalma.client.results.stream.SILENCE_S", 2 * PATIENCE_S)
         feeds.over.wait(PATIENCE_S)
 
     feeds.feeds = [frozen, feeds.then_quiet(part(7, 1, 0, final=True))]
@@ -181,7 +181,7 @@ def test_results_that_come_before_the_answer_to_the_submission_are_kept(
 def test_an_announced_job_of_which_nothing_comes_is_asked_for_by_name(
     play: Any, feeds: Feeds, stream_of: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("depalma.client.stream.DOUBT_S", 0.1)
+    monkeypatch.setattr("depalma.client.results.stream.DOUBT_S", 0.1)
     feeds.feeds = [feeds.then_quiet(), feeds.then_quiet(part(8, 1, 0, final=True))]
     stream, record = stream_of(play.master(feeds.script)), JobResults(8)
     stream.watch(8, record, stream.prepare(), "m1")
@@ -233,8 +233,8 @@ def test_an_idle_stream_is_closed_and_comes_back(
     feeds.feeds = [feeds.then_quiet(), feeds.then_quiet(part(8, 1, 0, final=True))]
     stream, record = stream_of(play.master(feeds.script)), JobResults(8)
     assert stream.prepare()
-    monkeypatch.setattr("depalma.client.stream.IDLE_S", 0.1)
+    monkeypatch.setattr("depalma.client.results.stream.IDLE_S", 0.1)
     wait_until(lambda: not stream.session)
-    monkeypatch.setattr("depalma.client.stream.IDLE_S", 2 * PATIENCE_S)
+    monkeypatch.setattr("depalma.client.results.stream.IDLE_S", 2 * PATIENCE_S)
     stream.watch(8, record, stream.prepare(), "m1")
     record.wait(lambda: record.over, PATIENCE_S)

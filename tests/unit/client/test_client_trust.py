@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from depalma.client.http.transport import Endpoints, Exchange, Request, Response, SendTo, Wait
+from depalma.common.security.trust import fingerprint
 from depalma.errors import NoLeader
-from depalma.security.trust import fingerprint
 
 
 def untrusted() -> ssl.SSLCertVerificationError:

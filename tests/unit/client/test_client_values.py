@@ -13,15 +13,17 @@ from typing import Any
 
 import pytest
 
-from depalma.client import functions, specs
-from depalma.client.futures import LoneFuture, TaskFuture
-from depalma.client.job_fields import fields_of
-from depalma.client.task_outcome import original_error, value_of
+from depalma.client import functions
+from depalma.client.executors.futures import LoneFuture, TaskFuture
+from depalma.client.results.task_outcome import original_error, value_of
+from depalma.client.submission import specs
+from depalma.client.submission.job_fields import fields_of
 from depalma.errors import JobCancelled, JobFailed, JobLost, JobTimeout, RemoteError
-from depalma.model import Payload, hash_seeds
-from depalma.model.arrays import Array
-from depalma.model.function_names import name_of
-from depalma.model.wire import TaskResult
+from depalma.model import Payload
+from depalma.model.attempts import hash_seeds
+from depalma.model.protocols.results import TaskResult
+from depalma.model.software.function_names import name_of
+from depalma.model.submission.arrays import Array
 
 # ---------------------------------------------------------------- functions
 

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from depalma import JobFailed, JobTimeout
-from depalma.client.task_outcome import error_of, original_error
-from depalma.model.wire import TaskResult
+from depalma.client.results.task_outcome import error_of, original_error
+from depalma.model.protocols.results import TaskResult
 from depalma.shipping import results
 
 

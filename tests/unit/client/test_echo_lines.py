@@ -3,7 +3,7 @@
 import math
 import random
 
-from depalma.client.echo_lines import FOLD_S, OWN_REPEATS, Line, LineSplitter, RepeatFilter
+from depalma.client.output.echo_lines import FOLD_S, OWN_REPEATS, Line, LineSplitter, RepeatFilter
 
 
 def test_the_lines_do_not_depend_on_how_the_bytes_arrive():

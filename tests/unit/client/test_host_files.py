@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from depalma.client import api_call
-from depalma.client.host_files import read_consistently
+from depalma.client.transfers.host_files import read_consistently
 
 
 @pytest.mark.parametrize(

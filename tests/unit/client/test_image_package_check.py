@@ -7,7 +7,7 @@ import sys
 import pytest
 import tomli_w
 
-from depalma.client.image_package_check import samples_of
+from depalma.client.project.image_package_check import samples_of
 from depalma.client.project.request import ProjectRequest
 from depalma.errors import ConfigError
 from tests.support.user_projects import PASSWORD, make_wheel, package_index, uv_variables, write
@@ -98,5 +98,5 @@ def test_a_package_with_a_source_needs_its_address(asked):
 
 def test_the_check_needs_no_library_that_a_task_lacks():
     lacking = "import sys; sys.modules.update(packaging=None, tomli=None, tomli_w=None, yaml=None)"
-    program = "import depalma.client.image_package_check as check, depalma.client.project.index_pages"
+    program = "import depalma.client.project.image_package_check as check, depalma.client.project.index_pages"
     subprocess.run([sys.executable, "-c", f"{lacking}; {program}; check.parse_toml('', '')"], check=True)

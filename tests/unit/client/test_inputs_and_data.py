@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from depalma.agent.scratch.scratch_layout import InputFiles, ScratchLayout
-from depalma.client.specs import command_job
+from depalma.client.submission.specs import command_job
 from depalma.errors import ArchiveError, Rejected
-from depalma.model.path_claims import data_paths
+from depalma.model.data.path_claims import data_paths
 from tests.support.directories import write_files
 
 

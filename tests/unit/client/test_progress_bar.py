@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from depalma.client.progress_bar import ProgressBar
+from depalma.client.output.progress_bar import ProgressBar
 
 SHOW_CURSOR = "\x1b[?25h"
 

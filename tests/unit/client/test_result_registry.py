@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from depalma.client.job_results import JobResults
-from depalma.client.result_registry import CursorGap, ResultRegistry
+from depalma.client.results.job_results import JobResults
+from depalma.client.results.registry import CursorGap, ResultRegistry
 from depalma.errors import DepalmaError
-from depalma.model.wire import ResultBatch, TaskResult
+from depalma.model.protocols.results import ResultBatch, TaskResult
 
 
 def results(*tasks: int) -> tuple[TaskResult, ...]:

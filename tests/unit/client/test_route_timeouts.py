@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.client.images import ImageSender
+from depalma.client.project.images import ImageSender
 from depalma.client.routes import jobs
 from depalma.errors import NoLeader
-from depalma.model.images import Image
+from depalma.model.software.images import Image
 
 
 def test_a_long_poll_tells_the_master_its_time_and_a_slow_search_does_not() -> None:

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from depalma import config
+from depalma.common import config
 from depalma.errors import ConfigError
-from depalma.state.handlers import validation
+from depalma.master.state.handlers import validation
 
 MASTER = "{id: m1, host: 10.0.0.1, dir: /var/lib/depalma}"
 ROOT = Path(__file__).parents[3]

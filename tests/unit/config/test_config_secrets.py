@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from depalma.config import load_secrets, read_agent_token
+from depalma.common.config import load_secrets, read_agent_token
 from depalma.errors import ConfigError
 
 TOKENS = ("token", "agent.token", "raft.secret")

@@ -17,8 +17,8 @@ from depalma.consensus.disk import FileDisk
 from depalma.consensus.settings import Member, ReplicaSettings
 from depalma.consensus.snapshot_format import SnapshotReader
 from depalma.consensus.snapshotter import InlineSnapshots
-from depalma.state.machine import ClusterStateMachine
-from depalma.state.snapshot import codec
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.master.state.snapshot import codec
 from depalma.testing.clock import ManualClock
 
 DATA = Path(__file__).parents[2] / "data"

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 import trustme
 
+from depalma.common.security.certificates import CA_FILE, CertificateAuthority, CertificateFiles, member_file
 from depalma.consensus import tls
 from depalma.consensus.tls import Credentials, Reason, Refusal, TlsChannel
 from depalma.errors import ConfigError
-from depalma.security.certificates import CA_FILE, CertificateAuthority, CertificateFiles, member_file
 
 NOW = datetime.now(UTC)
 

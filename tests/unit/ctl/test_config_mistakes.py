@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from depalma import config
+from depalma.common import config
 from depalma.ctl.main import cli
 
 

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from depalma.config import load, load_secrets
+from depalma.common.config import load, load_secrets
+from depalma.common.security.certificates import CertificateAuthority
 from depalma.ctl.main import cli
-from depalma.security.certificates import CertificateAuthority
 
 TEXT = """\
 cluster: lab

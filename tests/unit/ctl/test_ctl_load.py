@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from depalma.ctl.commands.load import over_time, sparkline
+from depalma.ctl.commands.machines.load import over_time, sparkline
 from depalma.model import LoadFigures
 
 ZEROS = msgspec.to_builtins(LoadFigures())

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from depalma.ctl.commands.submit import submit
+from depalma.ctl.commands.submission.submit import submit
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm import notation
 from depalma.ctl.slurm.bundle import ON_HOST
@@ -25,10 +25,11 @@ from depalma.ctl.slurm.prologue import exported, prologue
 from depalma.ctl.spec.script import Directive, Script, ScriptError
 from depalma.ctl.spec.script_files import interpreter_of, write_files
 from depalma.ctl.spec.script_job import merged
-from depalma.model import Payload, slurm_arrays
+from depalma.model import Payload
+from depalma.model.attempts.set_variables import users_variables
 from depalma.model.jobs import Project
-from depalma.model.set_variables import users_variables
-from depalma.model.typed_commands import SCRIPT_START
+from depalma.model.submission import slurm_arrays
+from depalma.model.submission.typed_commands import SCRIPT_START
 from tests.command_line import root_context
 
 

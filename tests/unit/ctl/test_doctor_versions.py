@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from depalma import __version__
-from depalma.ctl.commands.doctor import version_findings
-from depalma.ctl.commands.version import Releases
-from depalma.model.releases import PREVIOUS_RELEASE, RELEASE, release_name
+from depalma.ctl.commands.diagnosis.doctor import version_findings
+from depalma.ctl.commands.diagnosis.version import Releases
+from depalma.model.machines.releases import PREVIOUS_RELEASE, RELEASE, release_name
 
 PREVIOUS = f"{release_name(PREVIOUS_RELEASE)}.0"
 

@@ -15,7 +15,7 @@ from depalma.ctl.main import cli
 from depalma.ctl.map import joblog
 from depalma.ctl.map.command import map_command
 from depalma.ctl.map.halt import parse_halt
-from depalma.model.typed_commands import argv_of, line_of_task
+from depalma.model.submission.typed_commands import argv_of, line_of_task
 from tests.command_line import root_context
 from tests.support.maps import map_task
 from tests.support.seeds import SEED

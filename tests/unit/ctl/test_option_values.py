@@ -8,14 +8,14 @@ from datetime import UTC, datetime
 import click
 import pytest
 
-from depalma.ctl.commands.submit import submit
+from depalma.ctl.commands.submission.submit import submit
 from depalma.ctl.option_values import parse_env, parse_gpus
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.flags import ALTERNATIVE
 from depalma.ctl.spec.job_options import build_spec
-from depalma.model.arrays import Array, parse_array
-from depalma.model.quantities import parse_duration, parse_size
-from depalma.model.times import parse_moment, parse_past
+from depalma.model.submission.arrays import Array, parse_array
+from depalma.model.text.quantities import parse_duration, parse_size
+from depalma.model.text.times import parse_moment, parse_past
 from tests.command_line import root_context
 
 

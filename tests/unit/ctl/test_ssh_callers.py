@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.ctl.commands.ssh import asks_for_agent, scp_place
-from depalma.model.ssh import SCP_IN_BOTH, SCP_IN_HOME, SCP_IN_TASK
+from depalma.ctl.commands.sessions.ssh import asks_for_agent, scp_place
+from depalma.model.protocols.ssh import SCP_IN_BOTH, SCP_IN_HOME, SCP_IN_TASK
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import pytest
 from rich.cells import cell_len
 from rich.console import Console
 
-from depalma.ctl.commands.top import key_names
+from depalma.ctl.commands.watching.top import key_names
 from depalma.ctl.render.top_screen import Reaction, Screen, TaskOutput, press, with_selection
 from depalma.ctl.render.top_view import ClusterPicture, bar, fit, render, share_rows
 

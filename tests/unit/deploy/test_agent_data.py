@@ -10,7 +10,7 @@ import pytest
 from depalma.agent.blobs.note_files import NoteFiles
 from depalma.agent.directory.agent_directory import lock_directory
 from depalma.deploy.agent_data import take_over
-from depalma.model.checkpoints import CommitNote
+from depalma.model.data.checkpoints import CommitNote
 
 FILES = ("a", "a.manifest", "a.kept")
 

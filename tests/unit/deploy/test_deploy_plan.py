@@ -7,8 +7,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from depalma import config as cluster_file
-from depalma.config import ClusterConfig
+from depalma.common import config as cluster_file
+from depalma.common.config import ClusterConfig
 from depalma.deploy import plan
 from depalma.errors import ConfigError
 from tests.support.certificates import throwaway_secrets

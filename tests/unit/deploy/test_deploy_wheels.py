@@ -23,7 +23,7 @@ def test_the_own_wheel_is_whole_and_twice_the_same(tmp_path: Path) -> None:
     with zipfile.ZipFile(wheel) as archive:
         names = set(archive.namelist())
         about = f"depalma-{__version__}.dist-info"
-        assert {"depalma/master.py", "depalma/py.typed", f"{about}/METADATA", f"{about}/entry_points.txt"} <= names
+        assert {"depalma/remote.py", "depalma/py.typed", f"{about}/METADATA", f"{about}/entry_points.txt"} <= names
         assert not [name for name in names if "__pycache__" in name or name.endswith(".pth")]
         record = dict(line.split(",", 1) for line in archive.read(f"{about}/RECORD").decode().splitlines())
         assert set(record) == names

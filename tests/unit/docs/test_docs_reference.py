@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import depalma
-from depalma.web.app import ROUTES
+from depalma.master.web.app import ROUTES
 
 ROOT = Path(__file__).parents[3]
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 
-from depalma.backup.databases import export_archive, import_archive
-from depalma.jobarchive.curves import Cursor, CurveDatabase, CurveRow
+from depalma.master.backup.databases import export_archive, import_archive
+from depalma.master.jobarchive.curves import Cursor, CurveDatabase, CurveRow
 
 ROWS = [CurveRow((1, task, 1), 1.0 + task // 50, bytes(2_000)) for task in range(450)]
 

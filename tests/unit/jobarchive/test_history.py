@@ -9,12 +9,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from depalma.history.cluster_history import ClusterHistory, RowsRequest
-from depalma.history.database import DAY_S, HistoryDatabase
+from depalma.master.history.cluster_history import ClusterHistory, RowsRequest
+from depalma.master.history.database import DAY_S, HistoryDatabase
+from depalma.master.state.commands import AddHost, AnyLogCommand, HostLost, HostUp, SubmitJob, encode
+from depalma.master.state.event_log import KEEP_EVENTS
+from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import JobSpec
-from depalma.state.commands import AddHost, AnyLogCommand, HostLost, HostUp, SubmitJob, encode
-from depalma.state.event_log import KEEP_EVENTS
-from depalma.state.machine import ClusterStateMachine
 from tests.unit.api.conftest import FACTS, LoneReplica
 
 BEGIN = 1_024_000_000
@@ -79,7 +79,7 @@ def check(database: HistoryDatabase) -> None:
 async def test_a_master_with_a_damaged_file_gets_all_from_another(
     recording: Callable[..., Recording], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("depalma.history.database.ROWS_AT_ONCE", 20)
+    monkeypatch.setattr("depalma.master.history.database.ROWS_AT_ONCE", 20)
     (tmp_path / HistoryDatabase.FILE).write_bytes(b"no database" * 1_000)
     one = recording()
     other = recording(tmp_path, peer=one)

@@ -14,17 +14,17 @@ import msgspec
 import pytest
 
 from chaos.waiting import TooLate
-from depalma.jobarchive import files
-from depalma.jobarchive.archive import ArchiveLimits, ArchivePaused, JobArchive
-from depalma.jobarchive.database import Database
-from depalma.jobarchive.files import FILE
-from depalma.jobarchive.peers import KEEP_PATH, KeepAnswer, KeepRequest, RecordsRequest
-from depalma.jobarchive.search import JobQuery
+from depalma.master.jobarchive import files
+from depalma.master.jobarchive.archive import ArchiveLimits, ArchivePaused, JobArchive
+from depalma.master.jobarchive.database import Database
+from depalma.master.jobarchive.files import FILE
+from depalma.master.jobarchive.peers import KEEP_PATH, KeepAnswer, KeepRequest, RecordsRequest
+from depalma.master.jobarchive.search import JobQuery
+from depalma.master.state import commands as c
+from depalma.master.state.jobs import Job
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.master.state.snapshot.new_cluster import begin_anew
 from depalma.model import JobSpec
-from depalma.state import commands as c
-from depalma.state.jobs import Job
-from depalma.state.machine import ClusterStateMachine
-from depalma.state.snapshot.new_cluster import begin_anew
 
 LIMITS = ArchiveLimits(days=365.0, size_bytes=2**30)
 
@@ -376,7 +376,7 @@ async def test_taking_large_jobs_leaves_the_loop_its_turns(tmp_path: Path) -> No
 
 
 def _story() -> type:
-    from depalma.state.attempt_history import AttemptHistory
+    from depalma.master.state.attempt_history import AttemptHistory
 
     return AttemptHistory
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from depalma.jobarchive import record
+from depalma.master.jobarchive import record
+from depalma.master.state.jobs import Attempt, Job
+from depalma.master.state.snapshot.new_cluster import blobs_of_job
+from depalma.master.state.task_states import SUCCEEDED
 from depalma.model import JobSpec, Report
-from depalma.model.output_tail import OutputTail
-from depalma.state.jobs import Attempt, Job
-from depalma.state.snapshot.new_cluster import blobs_of_job
-from depalma.state.task_states import SUCCEEDED
+from depalma.model.output.tail import OutputTail
 
 
 def test_a_record_names_no_ends_of_output() -> None:

@@ -11,17 +11,18 @@ from typing import Any
 from aiohttp import web
 
 from depalma import __version__
-from depalma.config import ClusterConfig
+from depalma.common.config import ClusterConfig
 from depalma.errors import Rejected
-from depalma.leader.agent_session import AgentSession
-from depalma.leader.leader_services import LeaderServices
-from depalma.leader.rates import Rates
-from depalma.model import AttemptRef, HostFacts, JobSpec, Load, Report, protocol
-from depalma.model.hosts import HealthReport, HostProblem
-from depalma.state import commands as c
-from depalma.state.jobs import Job
-from depalma.state.machine import ClusterStateMachine
-from depalma.state.steps import Steps, at_once
+from depalma.master.leader.agent_session import AgentSession
+from depalma.master.leader.leader_services import LeaderServices
+from depalma.master.leader.rates import Rates
+from depalma.master.state import commands as c
+from depalma.master.state.jobs import Job
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.master.state.steps import Steps, at_once
+from depalma.model import AttemptRef, HostFacts, JobSpec, Load, Report
+from depalma.model.machines.hosts import HealthReport, HostProblem
+from depalma.model.protocols import agents as protocol
 from tests.unit.leader.test_dispatching import StubLeader
 
 #: How long an attempt takes, and the fields of its report.

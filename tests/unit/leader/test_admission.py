@@ -9,15 +9,15 @@ import pytest
 from aiohttp import web
 from msgspec.structs import replace
 
-from depalma.config import ClusterConfig, Settings
-from depalma.leader.agent_session import AgentSession, NotAdmitted
-from depalma.leader.agent_sessions import AgentSessions
-from depalma.leader.leader_services import LeaderServices
-from depalma.leader.leases import Leases
-from depalma.leader.rates import Rates
-from depalma.model.protocol import Hello
-from depalma.state import commands as c
-from depalma.state.machine import ClusterStateMachine
+from depalma.common.config import ClusterConfig, Settings
+from depalma.master.leader.agent_session import AgentSession, NotAdmitted
+from depalma.master.leader.agent_sessions import AgentSessions
+from depalma.master.leader.leader_services import LeaderServices
+from depalma.master.leader.leases import Leases
+from depalma.master.leader.rates import Rates
+from depalma.master.state import commands as c
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.model.protocols.agents import Hello
 from tests.unit.leader.test_dispatching import FACTS, StubLeader
 
 HELLO = Hello(0, "h1", "i2", FACTS, 0, (), ())

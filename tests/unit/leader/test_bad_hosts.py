@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from depalma.leader.failure_attribution import JOBS, TASKS
-from depalma.model.faults import NO_ROOM, NOT_STARTED, Fault
-from depalma.model.hosts import HostProblem
-from depalma.state import commands as c
+from depalma.master.leader.failure_attribution import JOBS, TASKS
+from depalma.master.state import commands as c
+from depalma.model.attempts.faults import NO_ROOM, NOT_STARTED, Fault
+from depalma.model.machines.hosts import HostProblem
 from tests.unit.leader.model_lab import SLOTS, Fate, Lab, on_virtual_time
 
 PLAIN: Fate = 0.01, {"outcome": "failed", "exit_code": 1, "error": "exit code 1"}

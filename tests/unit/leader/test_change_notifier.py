@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from depalma.leader.change_notifier import ANY, HOSTS, ChangeNotifier
+from depalma.master.leader.change_notifier import ANY, HOSTS, ChangeNotifier
 
 
 def test_only_the_subscribers_of_a_changed_key_are_called() -> None:

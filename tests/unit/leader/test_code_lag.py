@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from depalma.leader.stalls import LaggingHosts
-from depalma.state.hosts import CodeLag, Host
+from depalma.master.leader.stalls import LaggingHosts
+from depalma.master.state.hosts import CodeLag, Host
 
 
 def host(index: int) -> Host:

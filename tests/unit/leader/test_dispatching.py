@@ -14,20 +14,21 @@ import pytest
 from aiohttp import web
 
 from depalma import __version__
-from depalma.blobs.service import BlobService, BlobStore
-from depalma.config import ClusterConfig, Secrets
-from depalma.leader.agent_session import AgentSession
-from depalma.leader.agent_sessions import AgentSessions
-from depalma.leader.dispatch_loop import DispatchLoop
-from depalma.leader.host_capacity import HostCapacity
-from depalma.leader.leases import Leases
-from depalma.leader.rates import Rates
-from depalma.model import HostFacts, JobSpec, Payload, protocol
-from depalma.model.protocol import Assign
-from depalma.state import commands as c
-from depalma.state.cluster_state import ClusterState
-from depalma.state.machine import ClusterStateMachine
-from depalma.state.steps import Steps, at_once
+from depalma.common.config import ClusterConfig, Secrets
+from depalma.master.blobs.service import BlobService, BlobStore
+from depalma.master.leader.agent_session import AgentSession
+from depalma.master.leader.agent_sessions import AgentSessions
+from depalma.master.leader.dispatch_loop import DispatchLoop
+from depalma.master.leader.host_capacity import HostCapacity
+from depalma.master.leader.leases import Leases
+from depalma.master.leader.rates import Rates
+from depalma.master.state import commands as c
+from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.master.state.steps import Steps, at_once
+from depalma.model import HostFacts, JobSpec, Payload
+from depalma.model.protocols import agents as protocol
+from depalma.model.protocols.agents import Assign
 
 FACTS = HostFacts(4, 4, 8 << 30, 0, __version__, "3.11", "10.0.0.11")
 FAR_AWAY = Payload(digest="ab" * 32, size_bytes=100_000)
@@ -95,7 +96,7 @@ async def test_an_argument_that_does_not_come_holds_up_no_other_job(
     """The master that has the argument hangs: its own task waits for it, all others are given out; and as it is
     cancelled and forgotten meanwhile, there is nothing left to send."""
     monkeypatch.setattr(
-        "depalma.blobs.service._TIMEOUT", aiohttp.ClientTimeout(total=60)
+        "depalma.master.blobs.service._TIMEOUT", aiohttp.ClientTimeout(total=60)
     )  # this process may stand still
     async with hanging_master() as (url, asked):
         blobs = BlobService(BlobStore(tmp_path / "blobs"), {"m2": url}, "token")

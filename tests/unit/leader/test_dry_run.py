@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from depalma import __version__
-from depalma.dispatcher import HostOffer
-from depalma.leader.dry_run import trial
+from depalma.master.leader.dry_run import trial
+from depalma.master.scheduler.dispatcher import HostOffer
+from depalma.master.state import commands as c
+from depalma.master.state.machine import ClusterStateMachine, digest_of
 from depalma.model import HostFacts, JobSpec
-from depalma.model.cluster_views import TrialView
-from depalma.state import commands as c
-from depalma.state.machine import ClusterStateMachine, digest_of
+from depalma.model.api.cluster_views import TrialView
 
 FACTS = HostFacts(2, 2, 8 << 30, 0, __version__, "3.11", "10.0.0.1")
 

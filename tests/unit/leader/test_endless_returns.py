@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.leader import endless_returns
-from depalma.leader.endless_returns import MOST_SETBACKS
-from depalma.model import faults
-from depalma.model.faults import Fault
-from depalma.model.quotes import ALL_QUOTES
-from depalma.state import commands as c
-from depalma.state.handlers.finishing import MOST_QUICK_LOSSES, QUICK_LOSS_S
-from depalma.state.jobs import Job
-from depalma.state.queries.verdict import verdict_of
-from depalma.state.steps import at_once
+from depalma.master.leader import endless_returns
+from depalma.master.leader.endless_returns import MOST_SETBACKS
+from depalma.master.state import commands as c
+from depalma.master.state.handlers.finishing import MOST_QUICK_LOSSES, QUICK_LOSS_S
+from depalma.master.state.jobs import Job
+from depalma.master.state.queries.verdict import verdict_of
+from depalma.master.state.steps import at_once
+from depalma.model.api.quotes import ALL_QUOTES
+from depalma.model.attempts import faults
+from depalma.model.attempts.faults import Fault
 from tests.unit.leader.model_lab import SLOTS, Fate, Lab
 from tests.unit.leader.test_bad_hosts import good, virtual
 

@@ -7,13 +7,13 @@ from dataclasses import dataclass, field
 from aiohttp import web
 
 from depalma import __version__
-from depalma.blobs.data_locations import DataLocations
-from depalma.leader.agent_session import AgentSession
-from depalma.leader.host_capacity import GPU_REST_S, LOOK_S, HostCapacity
+from depalma.master.blobs.data_locations import DataLocations
+from depalma.master.leader.agent_session import AgentSession
+from depalma.master.leader.host_capacity import GPU_REST_S, LOOK_S, HostCapacity
+from depalma.master.state import commands as c
+from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import GpuLoad, HostFacts, Load
-from depalma.state import commands as c
-from depalma.state.cluster_state import ClusterState
-from depalma.state.machine import ClusterStateMachine
 
 
 @dataclass

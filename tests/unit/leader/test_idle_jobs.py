@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from depalma.items import pack
-from depalma.leader.stalls import IdleJobs
+from depalma.master.leader.stalls import IdleJobs
+from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.commands import AddTasks, AnyLogCommand, Applied, CancelJobs, SubmitJob
+from depalma.master.state.machine import apply
 from depalma.model import JobSpec, Payload
-from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AddTasks, AnyLogCommand, Applied, CancelJobs, SubmitJob
-from depalma.state.machine import apply
 
 
 def do(state: ClusterState, command: AnyLogCommand) -> None:

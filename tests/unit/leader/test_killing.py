@@ -6,14 +6,15 @@ import time
 
 from aiohttp import web
 
-from depalma.config import ClusterConfig
-from depalma.leader.agent_session import AgentSession
-from depalma.leader.leader_services import LeaderServices
-from depalma.leader.rates import Rates
-from depalma.model import JobSpec, Report, protocol
-from depalma.model.protocol import Hello, Kill
-from depalma.state import commands as c
-from depalma.state.machine import ClusterStateMachine
+from depalma.common.config import ClusterConfig
+from depalma.master.leader.agent_session import AgentSession
+from depalma.master.leader.leader_services import LeaderServices
+from depalma.master.leader.rates import Rates
+from depalma.master.state import commands as c
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.model import JobSpec, Report
+from depalma.model.protocols import agents as protocol
+from depalma.model.protocols.agents import Hello, Kill
 from tests.unit.leader.test_dispatching import FACTS, StubLeader
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.leader.leases import Leases
+from depalma.master.leader.leases import Leases
 from depalma.model import HostFacts
-from depalma.model.lease import lease_times
+from depalma.model.machines.lease import lease_times
 
 
 @pytest.fixture

@@ -6,15 +6,15 @@ import time
 
 from aiohttp import web
 
-from depalma.config import ClusterConfig
-from depalma.leader.agent_session import AgentSession
-from depalma.leader.agent_sessions import AgentSessions
-from depalma.leader.leases import Leases
-from depalma.leader.rates import Rates
+from depalma.common.config import ClusterConfig
+from depalma.master.leader.agent_session import AgentSession
+from depalma.master.leader.agent_sessions import AgentSessions
+from depalma.master.leader.leases import Leases
+from depalma.master.leader.rates import Rates
+from depalma.master.state import commands as c
+from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import JobSpec, Report
-from depalma.model.protocol import Reports
-from depalma.state import commands as c
-from depalma.state.machine import ClusterStateMachine
+from depalma.model.protocols.agents import Reports
 from tests.unit.leader.test_dispatching import FACTS, StubLeader
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.state import commands as c
+from depalma.master.state import commands as c
 from tests.unit.leader.model_lab import Lab
 from tests.unit.leader.test_bad_hosts import NO_INPUTS, good, virtual
 

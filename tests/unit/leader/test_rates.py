@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.leader.rates import Rates
+from depalma.master.leader.rates import Rates
 from depalma.model import Report
 
 

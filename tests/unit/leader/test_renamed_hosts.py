@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from depalma.config import HostConfig
-from depalma.leader.renamed_hosts import doubled
-from depalma.model.hosts import HostIdentity
-from depalma.state import commands as c
+from depalma.common.config import HostConfig
+from depalma.master.leader.renamed_hosts import doubled
+from depalma.master.state import commands as c
+from depalma.model.machines.hosts import HostIdentity
 from tests.unit.leader.test_admission import HELLO, one_is_up
 
 HERE = HostIdentity("machine", "home")

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from depalma.leader.gang_members import GangMembers
-from depalma.leader.task_messages import TaskMessages
-from depalma.model.protocol import MemberState, RendezvousOffer
-from depalma.model.rendezvous import Endpoint, Offer, Probe, Roster, next_step
+from depalma.master.leader.gang_members import GangMembers
+from depalma.master.leader.task_messages import TaskMessages
+from depalma.model.attempts.rendezvous import Endpoint, Offer, Probe, Roster, next_step
+from depalma.model.protocols.agents import MemberState, RendezvousOffer
 from tests.unit.state.conftest import Bench
 
 ROSTER = Roster(("a0", "a0"), (2, 2), 3)

@@ -9,18 +9,19 @@ from dataclasses import fields
 from aiohttp import web
 
 from depalma.agent.workers.worker import describe
-from depalma.config import ClusterConfig
+from depalma.common.config import ClusterConfig
 from depalma.consensus import LogCommandTooLarge, ReplicaSettings
-from depalma.leader.agent_session import AgentSession
-from depalma.leader.agent_sessions import AgentSessions
-from depalma.leader.leases import Leases
-from depalma.leader.rates import Rates
-from depalma.leader.report_batches import in_parts
-from depalma.model import JobSpec, Payload, Report, protocol
-from depalma.model.output_tail import OutputTail
-from depalma.model.protocol import Reports, ReportsCommitted
-from depalma.state import commands as c
-from depalma.state.machine import ClusterStateMachine
+from depalma.master.leader.agent_session import AgentSession
+from depalma.master.leader.agent_sessions import AgentSessions
+from depalma.master.leader.leases import Leases
+from depalma.master.leader.rates import Rates
+from depalma.master.leader.report_batches import in_parts
+from depalma.master.state import commands as c
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.model import JobSpec, Payload, Report
+from depalma.model.output.tail import OutputTail
+from depalma.model.protocols import agents as protocol
+from depalma.model.protocols.agents import Reports, ReportsCommitted
 from tests.unit.leader.test_dispatching import FACTS, StubLeader
 
 (MOST_BYTES,) = (field.default for field in fields(ReplicaSettings) if field.name == "max_command_bytes")

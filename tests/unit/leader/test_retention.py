@@ -10,12 +10,12 @@ from typing import Any, cast
 
 import pytest
 
-from depalma.config import ClusterConfig, MasterConfig, Settings
-from depalma.leader.retention import JobRetention
+from depalma.common.config import ClusterConfig, MasterConfig, Settings
+from depalma.master.leader.retention import JobRetention
+from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.commands import AnyLogCommand, Applied, CancelJobs, ForgetJobs, RetryJobs, SubmitJob
+from depalma.master.state.machine import apply
 from depalma.model import JobSpec
-from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AnyLogCommand, Applied, CancelJobs, ForgetJobs, RetryJobs, SubmitJob
-from depalma.state.machine import apply
 
 NOW = 1_795_000_000.0
 

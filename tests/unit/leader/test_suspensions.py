@@ -7,14 +7,15 @@ from dataclasses import dataclass, field
 from aiohttp import web
 
 from depalma import __version__
-from depalma.leader.agent_session import AgentSession
-from depalma.leader.suspensions import Suspensions
-from depalma.leader.task_messages import TaskMessages
-from depalma.model import HostFacts, JobSpec, protocol
-from depalma.model.protocol import Suspended
-from depalma.state import commands as c
-from depalma.state.cluster_state import ClusterState
-from depalma.state.machine import ClusterStateMachine
+from depalma.master.leader.agent_session import AgentSession
+from depalma.master.leader.suspensions import Suspensions
+from depalma.master.leader.task_messages import TaskMessages
+from depalma.master.state import commands as c
+from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.model import HostFacts, JobSpec
+from depalma.model.protocols import agents as protocol
+from depalma.model.protocols.agents import Suspended
 
 FACTS = HostFacts(4, 4, 8 << 30, 0, __version__, "3.11", "10.0.0.11")
 

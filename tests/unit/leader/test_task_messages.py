@@ -11,17 +11,18 @@ from aiohttp import web
 
 from depalma import __version__, items
 from depalma.agent.workers.argument_files import read_item
-from depalma.blobs.service import BlobService, BlobStore
-from depalma.config import Secrets
-from depalma.leader.agent_session import QUEUED_BYTES, AgentSession
-from depalma.leader.task_messages import MAX_SENT_JOBS, TaskMessages, frames_of
-from depalma.model import HostFacts, JobSpec, Payload, protocol
-from depalma.model.code_tree import CodeEntry
-from depalma.model.protocol import Assign
-from depalma.scheduler.data_locality import LEAST_BYTES
-from depalma.state import commands as c
-from depalma.state.cluster_state import ClusterState
-from depalma.state.machine import ClusterStateMachine
+from depalma.common.config import Secrets
+from depalma.master.blobs.service import BlobService, BlobStore
+from depalma.master.leader.agent_session import QUEUED_BYTES, AgentSession
+from depalma.master.leader.task_messages import MAX_SENT_JOBS, TaskMessages, frames_of
+from depalma.master.scheduler.data_locality import LEAST_BYTES
+from depalma.master.state import commands as c
+from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.model import HostFacts, JobSpec, Payload
+from depalma.model.protocols import agents as protocol
+from depalma.model.protocols.agents import Assign
+from depalma.model.software.code_tree import CodeEntry
 
 FACTS = HostFacts(4, 4, 8 << 30, 0, __version__, "3.11", "10.0.0.11")
 LOST = "ab" * 32

@@ -8,11 +8,11 @@ import time
 import pytest
 from aiohttp import web
 
-from depalma.config import ClusterConfig
-from depalma.leader.rates import Rates
-from depalma.leader.webhook_delivery import WebhookDeliveries
-from depalma.state import commands as c
-from depalma.state.machine import ClusterStateMachine
+from depalma.common.config import ClusterConfig
+from depalma.master.leader.rates import Rates
+from depalma.master.leader.webhook_delivery import WebhookDeliveries
+from depalma.master.state import commands as c
+from depalma.master.state.machine import ClusterStateMachine
 from tests.unit.leader.test_dispatching import StubLeader
 
 

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from depalma import config
+from depalma.common import config
+from depalma.deploy.local import directory, processes
+from depalma.deploy.local.processes import Daemon, ProcessIdentity
 from depalma.errors import ConfigError
-from depalma.local import directory, processes
-from depalma.local.processes import Daemon, ProcessIdentity
 
 SLEEP = [sys.executable, "-c", "import time; time.sleep(600)"]
 
@@ -91,7 +91,7 @@ def test_ports_are_different_free_and_not_given_to_outgoing_connections() -> Non
 def test_a_port_is_not_given_to_two_who_have_not_begun_to_listen(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two local clusters that were started at the same moment could get the same one."""
     (taken, *_) = directory.free_ports(1)
-    asks = f"from depalma.local import directory; print(directory.free_ports(1), directory._reserve({taken}))"
+    asks = f"from depalma.deploy.local import directory; print(directory.free_ports(1), directory._reserve({taken}))"
     other = subprocess.run([sys.executable, "-c", asks], capture_output=True, text=True, check=True)
     assert other.stdout.split()[1] == "False", other.stdout
     monkeypatch.setattr(directory, "_MAX_RESERVED", 0)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 
 from depalma import __version__
-from depalma.master import Disposal
+from depalma.master.daemon import Disposal
+from depalma.master.state import commands as c
+from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import HostFacts, JobSpec, Payload, Report
-from depalma.state import commands as c
-from depalma.state.machine import ClusterStateMachine
 
 FACTS = HostFacts(4, 4, 8 << 30, 1, __version__, "3.11", "10.0.0.11")
 

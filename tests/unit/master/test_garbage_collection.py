@@ -7,7 +7,7 @@ import sys
 
 PROGRAM = """
 import gc, weakref
-from depalma.master import spare_old_objects
+from depalma.master.daemon import spare_old_objects
 
 class Cycle:
     def __init__(self):

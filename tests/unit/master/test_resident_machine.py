@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import gc
 
-from depalma.master import ResidentMachine
+from depalma.master.daemon import ResidentMachine
+from depalma.master.state.commands import Applied, SubmitJob, encode
+from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import JobSpec
-from depalma.state.commands import Applied, SubmitJob, encode
-from depalma.state.machine import ClusterStateMachine
 
 
 def test_the_garbage_collector_does_not_scan_a_restored_state() -> None:

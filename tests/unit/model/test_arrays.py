@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from depalma.model.arrays import parse_array
+from depalma.model.submission.arrays import parse_array
 
 
 def test_any_list_gives_each_of_its_indices_once():

@@ -6,7 +6,7 @@ import hashlib
 
 import msgspec
 
-from depalma.model.code_tree import CodeEntry, code_tree_at, tree_digest, tree_digests
+from depalma.model.software.code_tree import CodeEntry, code_tree_at, tree_digest, tree_digests
 
 
 def entry(index: int, name: str, digest: str) -> CodeEntry:

@@ -7,7 +7,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from depalma.model import cron
+from depalma.model.submission import cron
 
 CHANGES = [
     ("Europe/Berlin", "2026-03-29"), ("Europe/Berlin", "2026-10-25"),

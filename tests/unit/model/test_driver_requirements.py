@@ -8,8 +8,8 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from depalma.model.driver_requirements import DriverFacts, compatibility_warning, driver_requirements, evaluate
-from depalma.model.images import Image, PlatformImage
+from depalma.model.software.driver_requirements import DriverFacts, compatibility_warning, driver_requirements, evaluate
+from depalma.model.software.images import Image, PlatformImage
 from tests.support.seeds import SEED
 
 GEFORCE = DriverFacts("x86_64", "550.54.15", "12.4", "geforce", "8.6")

@@ -7,8 +7,8 @@ import random
 import msgspec
 import pytest
 
-from depalma.model import exec_protocol
-from depalma.model.exec_protocol import (
+from depalma.model.protocols import exec_sessions as exec_protocol
+from depalma.model.protocols.exec_sessions import (
     CHUNK_BYTES,
     WINDOW_BYTES,
     Credit,

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from depalma.agent.progress.record import AttemptRecord, RungRecord
-from depalma.model.halving import Ladder, Rungs
+from depalma.model.submission.pruning import Ladder, Rungs
 
 
 def rungs_of(lines: Iterable[str]) -> Rungs:

@@ -10,9 +10,9 @@ from random import Random
 
 import pytest
 
+from depalma.common.files.archive import pack
 from depalma.errors import ArchiveError
-from depalma.files.archive import pack
-from depalma.model.ignore_rules import JUNK, IgnoreRules
+from depalma.model.data.ignore_rules import JUNK, IgnoreRules
 
 FILES = (
     "a.py", "b.txt", "data/x.bin", "data/deep/x.bin", "data/keep.bin", "build/out.o", "src/build/out.o", "src/a.txt",

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.config import parse
+from depalma.common.config import parse
 from depalma.errors import ConfigError
-from depalma.leader.leases import Leases
-from depalma.model.lease import DRIFT, LeaseTimes, lease_times
+from depalma.master.leader.leases import Leases
+from depalma.model.machines.lease import DRIFT, LeaseTimes, lease_times
 
 
 @pytest.mark.parametrize("lease_s", [0.5, 3.0, 10.0, 3600.0])

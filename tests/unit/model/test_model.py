@@ -8,10 +8,10 @@ import msgspec
 import pytest
 
 from depalma import model
+from depalma.master.state import commands
 from depalma.model import FINAL_STATES, JobSpec, JobView, MasterAddress, Payload, Report, TaskCounts, TaskState
-from depalma.model.cards import Card
-from depalma.model.checkpoints import Checkpoint
-from depalma.state import commands
+from depalma.model.data.checkpoints import Checkpoint
+from depalma.model.machines.gpus import Card
 
 
 def test_an_unknown_field_is_refused_by_name():

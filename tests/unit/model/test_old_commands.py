@@ -9,7 +9,7 @@ import pytest
 
 from depalma import items
 from depalma.model import JobSpec, Payload
-from depalma.model.typed_commands import SCRIPT_START, argv_of, command_line
+from depalma.model.submission.typed_commands import SCRIPT_START, argv_of, command_line
 from depalma.upgrades.commands import command_of_results, upgraded_changes, upgraded_command, with_columns_in
 from tests.support.maps import parameters_of
 

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from depalma.client import specs
 from depalma.client.options import ChangeOptions, FunctionOptions
+from depalma.client.submission import specs
+from depalma.master.state.handlers.validation import spec_problem
 from depalma.model.jobs import OPTIONS, JobSpec
 from depalma.model.options import GROUPS
-from depalma.state.handlers.validation import spec_problem
 
 GIVEN_BY_USERS = {name: option for name, option in OPTIONS.items() if option.kind}
 FIELDS = JobSpec.__struct_fields__

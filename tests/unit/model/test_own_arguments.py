@@ -3,8 +3,8 @@
 import pytest
 
 from depalma.model import JobSpec
-from depalma.model.map_template import TemplateError
-from depalma.model.typed_commands import argv_of
+from depalma.model.submission.map_template import TemplateError
+from depalma.model.submission.typed_commands import argv_of
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from depalma.model.owner_policy import BadOwnerPolicy, OwnerPolicy, changed, described, is_open
+from depalma.model.machines.owner_policy import BadOwnerPolicy, OwnerPolicy, changed, described, is_open
 
 MON, TUE, FRI, SAT, SUN = 0, 1, 4, 5, 6
 

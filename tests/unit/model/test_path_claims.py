@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.model.hub import HubPin
+from depalma.master.state.handlers.validation import spec_problem
+from depalma.model.data.hub import HubPin
+from depalma.model.data.path_claims import claims_problem
 from depalma.model.jobs import DataVersion, Dependency, JobSpec, Payload, Project
-from depalma.model.path_claims import claims_problem
-from depalma.state.handlers.validation import spec_problem
 
 BLOB = Payload(digest="a" * 64)
 RAW = DataVersion("raw")

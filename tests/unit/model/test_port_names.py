@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from depalma.model.ports import port_number, unmet_rule, variable_of, with_numbers
+from depalma.model.attempts.ports import port_number, unmet_rule, variable_of, with_numbers
 
 
 @pytest.mark.parametrize(

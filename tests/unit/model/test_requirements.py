@@ -6,7 +6,7 @@ import hashlib
 
 import pytest
 
-from depalma.model.requirements import BadRequirements, check
+from depalma.model.software.requirements import BadRequirements, check
 
 
 def test_the_digest_is_that_of_the_file() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from depalma.model.set_variables import RECORD, depalmas_variables, record_of, users_variables
+from depalma.model.attempts.set_variables import RECORD, depalmas_variables, record_of, users_variables
 from tests.support.seeds import SEED
 
 

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from depalma.model.quantities import parse_size_range
-from depalma.model.signals import WARNING_SIGNALS, parse_signal_option
+from depalma.model.attempts.signals import WARNING_SIGNALS, parse_signal_option
+from depalma.model.text.quantities import parse_size_range
 
 
 @given(st.sampled_from(WARNING_SIGNALS), st.sampled_from(["", "SIG"]), st.integers(1, 999), st.integers(0, 999))

@@ -8,8 +8,8 @@ from collections import deque
 
 import pytest
 
-from depalma.model.exec_protocol import ProtocolViolation
-from depalma.model.stream_protocol import MAX_KEPT_BYTES, StreamEnd
+from depalma.model.protocols.exec_sessions import ProtocolViolation
+from depalma.model.protocols.streams import MAX_KEPT_BYTES, StreamEnd
 
 
 class Side:

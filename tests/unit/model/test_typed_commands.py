@@ -9,14 +9,14 @@ import sys
 
 import pytest
 
-from depalma.model.id_lists import ids_text, parse_ids
-from depalma.model.job_names import default_name
 from depalma.model.jobs import Columns, JobSpec
-from depalma.model.map_rows import argument_of
-from depalma.model.map_template import TemplateError
-from depalma.model.output_lines import exception_in
-from depalma.model.shell_lines import is_argument, is_several_arguments, needs_shell, split_words
-from depalma.model.typed_commands import argv_of, line_of_task
+from depalma.model.output.lines import exception_in
+from depalma.model.submission.job_names import default_name
+from depalma.model.submission.map_rows import argument_of
+from depalma.model.submission.map_template import TemplateError
+from depalma.model.submission.shell_lines import is_argument, is_several_arguments, needs_shell, split_words
+from depalma.model.submission.typed_commands import argv_of, line_of_task
+from depalma.model.text.id_lists import ids_text, parse_ids
 from tests.support.maps import map_job, task_argv
 from tests.support.seeds import SEED
 

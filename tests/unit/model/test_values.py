@@ -14,9 +14,9 @@ import pytest
 from depalma.ctl.render.text_format import duration
 from depalma.ctl.slurm.notation import parse_time_s
 from depalma.ctl.spec.flags import AFTER
-from depalma.model.id_lists import parse_ids
-from depalma.model.quantities import Ambiguous, parse_duration, parse_size
-from depalma.model.times import parse_moment, parse_past
+from depalma.model.text.id_lists import parse_ids
+from depalma.model.text.quantities import Ambiguous, parse_duration, parse_size
+from depalma.model.text.times import parse_moment, parse_past
 
 PAGE = (Path(__file__).parents[3] / "docs" / "values.md").read_text()
 BERLIN = ZoneInfo("Europe/Berlin")

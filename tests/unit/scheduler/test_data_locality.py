@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.dispatcher import HostOffer, parts, plan
+from depalma.master.scheduler.data_locality import LEAST_BYTES, data_of
+from depalma.master.scheduler.dispatcher import HostOffer, parts, plan
 from depalma.model import Payload
-from depalma.scheduler.data_locality import LEAST_BYTES, data_of
 
 DATA = Payload(digest="a" * 64, size_bytes=LEAST_BYTES)
 MORE = Payload(digest="b" * 64, size_bytes=LEAST_BYTES)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from depalma.state import commands as c
-from depalma.state.queries.placement_reasons import explain
+from depalma.master.state import commands as c
+from depalma.master.state.queries.placement_reasons import explain
 from tests.unit.scheduler.test_lent_slots import child_of, dispatch
 
 

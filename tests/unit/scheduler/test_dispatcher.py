@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from depalma.dispatcher import HostOffer, plan
+from depalma.master.scheduler.dispatcher import HostOffer, plan
+from depalma.master.state import commands as c
+from depalma.master.state.queue.eligibility import misfit
 from depalma.model import JobSpec, Load
-from depalma.state import commands as c
-from depalma.state.queue.eligibility import misfit
 
 
 def jobs_of(given):

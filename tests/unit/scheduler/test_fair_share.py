@@ -7,11 +7,11 @@ from collections import Counter
 
 import pytest
 
-from depalma.dispatcher import HostOffer, plan
+from depalma.master.scheduler.dispatcher import HostOffer, plan
+from depalma.master.state import commands as c
+from depalma.master.state.queries.placement_reasons import explain
+from depalma.master.state.queue.user_shares import FairShares
 from depalma.model import MAX_TASKS, JobSpec
-from depalma.state import commands as c
-from depalma.state.queries.placement_reasons import explain
-from depalma.state.queue.user_shares import FairShares
 
 
 def users_of(bench, given):

@@ -13,10 +13,10 @@ from random import Random
 
 import pytest
 
-from depalma.dispatcher import HostOffer, plan
+from depalma.master.scheduler.dispatcher import HostOffer, plan
+from depalma.master.state import commands as c
+from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import HostFacts, JobSpec, Report
-from depalma.state import commands as c
-from depalma.state.machine import ClusterStateMachine
 
 pytestmark = pytest.mark.one_python
 

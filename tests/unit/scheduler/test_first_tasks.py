@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from depalma import items
-from depalma.dispatcher import plan
+from depalma.master.scheduler.candidates import HostOffer
+from depalma.master.scheduler.dispatcher import plan
+from depalma.master.scheduler.first_tasks import FirstTasks
+from depalma.master.state import commands as c
+from depalma.master.state.machine import digest_of
 from depalma.model import Dependency, JobSpec, Load, Payload
-from depalma.scheduler.candidates import HostOffer
-from depalma.scheduler.first_tasks import FirstTasks
-from depalma.state import commands as c
-from depalma.state.machine import digest_of
 from tests.unit.state.conftest import Bench
 
 OPTIONS: dict[str, list[Any]] = {

@@ -9,15 +9,15 @@ from math import inf
 import pytest
 
 from depalma import __version__
-from depalma.dispatcher import HostOffer, parts, plan
-from depalma.leader.dry_run import trial
+from depalma.master.leader.dry_run import trial
+from depalma.master.scheduler.dispatcher import HostOffer, parts, plan
+from depalma.master.scheduler.forecast import CapacityTimeline, level, start_lines
+from depalma.master.state import commands as c
+from depalma.master.state.commands import HoldJobs
+from depalma.master.state.machine import ClusterStateMachine, digest_of
 from depalma.model import Dependency, HostFacts, JobSpec, Report
-from depalma.model.cluster_views import TrialView
+from depalma.model.api.cluster_views import TrialView
 from depalma.model.jobs import Alternative
-from depalma.scheduler.forecast import CapacityTimeline, level, start_lines
-from depalma.state import commands as c
-from depalma.state.commands import HoldJobs
-from depalma.state.machine import ClusterStateMachine, digest_of
 
 FACTS = HostFacts(2, 2, 8 << 30, 0, __version__, "3.11", "10.0.0.1")
 

@@ -6,11 +6,11 @@ from collections import Counter
 
 import pytest
 
-from depalma.dispatcher import HostOffer, plan
+from depalma.master.scheduler.candidates import busy_lines
+from depalma.master.scheduler.dispatcher import HostOffer, plan
+from depalma.master.scheduler.foreign_load import allowed, foreign_share, is_gpu_busy, least
+from depalma.master.state import commands as c
 from depalma.model import GpuLoad, Load
-from depalma.scheduler.candidates import busy_lines
-from depalma.scheduler.foreign_load import allowed, foreign_share, is_gpu_busy, least
-from depalma.state import commands as c
 
 
 @pytest.mark.parametrize(

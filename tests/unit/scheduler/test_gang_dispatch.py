@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from depalma.scheduler.candidates import SLACK_S
-from depalma.scheduler.preemption import preemptions
-from depalma.state import commands as c
-from depalma.state.queries.placement_reasons import explain
-from depalma.state.queue.eligibility import misfit
-from depalma.state.queue.resource_requests import within
+from depalma.master.scheduler.candidates import SLACK_S
+from depalma.master.scheduler.preemption import preemptions
+from depalma.master.state import commands as c
+from depalma.master.state.queries.placement_reasons import explain
+from depalma.master.state.queue.eligibility import misfit
+from depalma.master.state.queue.resource_requests import within
 
 LONG_S = 1000.0
 
@@ -200,7 +200,7 @@ def preempted(bench):
 
 
 def room_of(host):
-    from depalma.dispatcher import HostOffer
+    from depalma.master.scheduler.dispatcher import HostOffer
 
     return HostOffer(host.incarnation, host.slots)
 

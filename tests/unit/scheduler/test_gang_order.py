@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.state import commands as c
+from depalma.master.state import commands as c
 
 
 def jobs_of(given_tasks):

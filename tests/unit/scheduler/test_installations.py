@@ -7,14 +7,14 @@ from typing import Any
 import pytest
 
 from depalma import __version__
+from depalma.master.scheduler.candidates import HostOffer
+from depalma.master.scheduler.installations import Failure, InstallationPlan, InstallationPlanner, Installer
+from depalma.master.scheduler.preemption import preemptions
+from depalma.master.state import commands as c
+from depalma.master.state.queries.waits import installing_text
 from depalma.model import HostFacts, Load, Payload
-from depalma.model.environments import FailureKind, Platform
 from depalma.model.jobs import Project
-from depalma.scheduler.candidates import HostOffer
-from depalma.scheduler.installations import Failure, InstallationPlan, InstallationPlanner, Installer
-from depalma.scheduler.preemption import preemptions
-from depalma.state import commands as c
-from depalma.state.queries.waits import installing_text
+from depalma.model.software.environments import FailureKind, Platform
 
 PROJECT = Project(environment=Payload(digest="e" * 64, size_bytes=9), package_count=84)
 KEY = "@" + "e" * 64

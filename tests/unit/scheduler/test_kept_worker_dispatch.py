@@ -6,13 +6,13 @@ import random
 
 import pytest
 
-from depalma.dispatcher import HostOffer, parts, plan
-from depalma.leader.kept_workers import unneeded_workers
+from depalma.master.leader.kept_workers import unneeded_workers
+from depalma.master.scheduler.dispatcher import HostOffer, parts, plan
+from depalma.master.scheduler.preemption import preemptions
+from depalma.master.state import commands as c
+from depalma.master.state.kept_workers import IDLE_S, LEAST_HOLD_S, LONGEST_HOLD_S
 from depalma.model import MasterAddress
-from depalma.model.cards import Card
-from depalma.scheduler.preemption import preemptions
-from depalma.state import commands as c
-from depalma.state.kept_workers import IDLE_S, LEAST_HOLD_S, LONGEST_HOLD_S
+from depalma.model.machines.gpus import Card
 from tests.unit.state.conftest import facts
 
 POOL = {"kind": "function", "argv": (), "function": "m:f", "keep_state": True, "gpus": 1, "user": "ann"}

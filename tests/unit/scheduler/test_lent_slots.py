@@ -7,10 +7,10 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from depalma.dispatcher import HostOffer, plan
+from depalma.master.scheduler.dispatcher import HostOffer, plan
+from depalma.master.scheduler.preemption import preemptions
+from depalma.master.state import commands as c
 from depalma.model.jobs import Parent
-from depalma.scheduler.preemption import preemptions
-from depalma.state import commands as c
 
 
 def offers(bench, **fields):

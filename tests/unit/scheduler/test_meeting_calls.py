@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from depalma.blobs.data_locations import DataLocations
-from depalma.dispatcher import HostOffer, plan
+from depalma.master.blobs.data_locations import DataLocations
+from depalma.master.scheduler.dispatcher import HostOffer, plan
+from depalma.master.scheduler.meeting_calls import SPAN
+from depalma.master.scheduler.near_results import meeting_hosts
+from depalma.master.state.jobs import Job
 from depalma.model import Payload
-from depalma.model.sources import SAME_SUBMISSION, Source, SourceGroup
-from depalma.scheduler.meeting_calls import SPAN
-from depalma.scheduler.near_results import meeting_hosts
-from depalma.state.jobs import Job
+from depalma.model.submission.sources import SAME_SUBMISSION, Source, SourceGroup
 from tests.unit.state.pipeline_makers import CALL, large
 
 

@@ -2,11 +2,11 @@
 
 import pytest
 
+from depalma.master.state import commands as c
+from depalma.master.state.handlers.validation import spec_problem
+from depalma.master.state.queries.verdict import verdict_of
+from depalma.master.state.steps import at_once
 from depalma.model import JobSpec
-from depalma.state import commands as c
-from depalma.state.handlers.validation import spec_problem
-from depalma.state.queries.verdict import verdict_of
-from depalma.state.steps import at_once
 from tests.unit.scheduler.test_gang_dispatch import preempted
 
 

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
+from depalma.master.scheduler.call_series import LEAST_CALLS, CallSeries
+from depalma.master.scheduler.first_tasks import FirstTasks
+from depalma.master.state import commands as c
 from depalma.model import Dependency, JobSpec, Payload, Report
-from depalma.model.sources import Source, SourceGroup
-from depalma.scheduler.call_series import LEAST_CALLS, CallSeries
-from depalma.scheduler.first_tasks import FirstTasks
-from depalma.state import commands as c
+from depalma.model.submission.sources import Source, SourceGroup
 from depalma.testing.replay import all_connected
 from tests.unit.state.pipeline_makers import CALL, large
 

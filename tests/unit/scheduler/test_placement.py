@@ -6,12 +6,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from depalma.master.scheduler.candidates import SLACK_S
+from depalma.master.state import commands as c
+from depalma.master.state.queries.placement_reasons import explain
+from depalma.master.state.queue.label_constraints import broken, holds, rule_of
+from depalma.master.state.queue.resource_requests import within
 from depalma.model import JobSpec
-from depalma.scheduler.candidates import SLACK_S
-from depalma.state import commands as c
-from depalma.state.queries.placement_reasons import explain
-from depalma.state.queue.label_constraints import broken, holds, rule_of
-from depalma.state.queue.resource_requests import within
 
 GIB = 1 << 30
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from depalma.dispatcher import HostOffer
-from depalma.model.quotes import ALL_QUOTES
-from depalma.scheduler import preemption
-from depalma.scheduler.preemption import MOST, Eviction, ending_lines, preemptions
-from depalma.state import commands as c
-from depalma.state.queries.placement_reasons import explain
+from depalma.master.scheduler import preemption
+from depalma.master.scheduler.dispatcher import HostOffer
+from depalma.master.scheduler.preemption import MOST, Eviction, ending_lines, preemptions
+from depalma.master.state import commands as c
+from depalma.master.state.queries.placement_reasons import explain
+from depalma.model.api.quotes import ALL_QUOTES
 
 
 def wanted(bench, ending=()):

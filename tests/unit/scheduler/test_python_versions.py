@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from depalma.master.state import commands as c
+from depalma.master.state.queries.explanation import why
 from depalma.model.jobs import Alternative
-from depalma.state import commands as c
-from depalma.state.queries.explanation import why
 
 FUNCTION = {"kind": "function", "argv": (), "function": "m:f"}
 

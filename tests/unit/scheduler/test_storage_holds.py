@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.leader.storage_holds import MANY_AWAITING_ROOM, holds_for_room
+from depalma.master.leader.storage_holds import MANY_AWAITING_ROOM, holds_for_room
+from depalma.master.scheduler.forecast import Forecaster
+from depalma.master.scheduler.preemption import preemptions
+from depalma.master.state import commands as c
+from depalma.master.state.queries.progress import time_left_s
+from depalma.master.state.queries.verdict import verdict_of
+from depalma.master.state.steps import at_once
 from depalma.model import MasterAddress
-from depalma.model.storage_holds import OVER_QUOTA
-from depalma.scheduler.forecast import Forecaster
-from depalma.scheduler.preemption import preemptions
-from depalma.state import commands as c
-from depalma.state.queries.progress import time_left_s
-from depalma.state.queries.verdict import verdict_of
-from depalma.state.steps import at_once
+from depalma.model.data.storage_holds import OVER_QUOTA
 from tests.unit.scheduler.test_kept_worker_dispatch import POOL
 from tests.unit.scheduler.test_lent_slots import child_of, dispatch, offers
 from tests.unit.scheduler.test_meeting_calls import submit_tree

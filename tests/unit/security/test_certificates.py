@@ -13,10 +13,10 @@ import trustme
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
+from depalma.common.security import certificates
+from depalma.common.security.certificate_names import host_in
+from depalma.common.security.certificates import CA_FILE, CA_KEY_FILE, CertificateAuthority, member_of, member_uri
 from depalma.errors import ConfigError
-from depalma.security import certificates
-from depalma.security.certificate_names import host_in
-from depalma.security.certificates import CA_FILE, CA_KEY_FILE, CertificateAuthority, member_of, member_uri
 
 NAMES = ["m1", "M1", "a.b", "a_b-c", "x" * 63]
 CLUSTERS = ["lab", "", "two words", "a/master/b", "Köln", "%2F"]

@@ -9,9 +9,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from depalma.common.joining import JoinString, UnauthenticatedMaster, ca_hash, check_master, hash_of, trusted_context
+from depalma.common.security.tls_tunnel import TlsTunnel, TunnelFailed
 from depalma.errors import ConfigError
-from depalma.joining import JoinString, UnauthenticatedMaster, ca_hash, check_master, hash_of, trusted_context
-from depalma.security.tls_tunnel import TlsTunnel, TunnelFailed
 from tests.support.certificates import throwaway_secrets
 
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from depalma.security.certificates import CertificateAuthority, load_certificates
-from depalma.security.trust import BadCA, Trust
+from depalma.common.security.certificates import CertificateAuthority, load_certificates
+from depalma.common.security.trust import BadCA, Trust
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])

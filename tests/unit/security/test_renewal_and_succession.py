@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
+from depalma.common.files.durable import replace_file
+from depalma.common.security import cross_signing, preissued_certificates, secret_files
+from depalma.common.security.certificates import CertificateAuthority, CertificateFiles
+from depalma.common.security.cross_signing import cas_in, successor
 from depalma.consensus.credentials import CredentialStore
-from depalma.ctl.commands.doctor_trust import findings_of
+from depalma.ctl.commands.diagnosis.doctor_trust import findings_of
 from depalma.errors import ConfigError
-from depalma.files.durable import replace_file
-from depalma.security import cross_signing, preissued_certificates, secret_files
-from depalma.security.certificates import CertificateAuthority, CertificateFiles
-from depalma.security.cross_signing import cas_in, successor
 
 DAY_S = 86_400
 THEN = datetime.now(UTC) - timedelta(days=1000)

@@ -7,8 +7,8 @@ import struct
 
 import pytest
 
-from depalma.security.certificates import CertificateAuthority
-from depalma.security.trust import context_from
+from depalma.common.security.certificates import CertificateAuthority
+from depalma.common.security.trust import context_from
 
 
 def test_a_connection_that_is_reset_before_its_handshake_is_closed():

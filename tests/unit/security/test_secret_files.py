@@ -8,9 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from depalma.errors import ConfigError
-from depalma.security import certificates, secret_files
-from depalma.security.certificates import (
+from depalma.common.security import certificates, secret_files
+from depalma.common.security.certificates import (
     CA_FILE,
     CA_KEY_FILE,
     HOSTS_FILE,
@@ -18,6 +17,7 @@ from depalma.security.certificates import (
     CertificateAuthority,
     member_file,
 )
+from depalma.errors import ConfigError
 
 IDS = ("m1", "m2", "m3")
 MEMBERS = tuple(member_file(name) for name in IDS)

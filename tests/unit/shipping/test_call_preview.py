@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from depalma.client.functions import pack_call
-from depalma.model.call_text import call_text
+from depalma.model.api.call_text import call_text
 
 
 @pytest.mark.parametrize("slots", [False, True])

@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 from depalma import HostMismatch, JobFailed, RemoteError
-from depalma.client.task_outcome import error_of, original_error, value_of
-from depalma.model.wire import TaskResult
+from depalma.client.results.task_outcome import error_of, original_error, value_of
+from depalma.model.protocols.results import TaskResult
 from depalma.shipping import results
 
 FAILED = TaskResult(0, "failed", error="Traceback\nlast line", host="h1")

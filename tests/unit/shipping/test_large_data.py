@@ -19,8 +19,9 @@ import numpy as np
 import pytest
 
 from depalma import StoredValue, items
-from depalma.client import functions, specs
-from depalma.model.attachments import NOTHING, Attached, attached_to, header, table_of
+from depalma.client import functions
+from depalma.client.submission import specs
+from depalma.model.data.attachments import NOTHING, Attached, attached_to, header, table_of
 from depalma.shipping import large_data, loading
 from depalma.shipping.pickling import dumps, self_contained
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import msgspec
 
-from depalma.model.code_tree import command_digest
-from depalma.state import commands as c
+from depalma.master.state import commands as c
+from depalma.model.software.code_tree import command_digest
 
 
 class CodeMakers:

@@ -10,17 +10,17 @@ from typing import Any
 import pytest
 
 from depalma import __version__, items
-from depalma.dispatcher import Assignment, HostOffer, parts, plan
+from depalma.master.scheduler.dispatcher import Assignment, HostOffer, parts, plan
+from depalma.master.state import commands as c
+from depalma.master.state.hosts import Host
+from depalma.master.state.jobs import Job
+from depalma.master.state.machine import ClusterStateMachine, digest_of
+from depalma.master.state.queries.events import KINDS, events_after
+from depalma.master.state.task_states import TRANSITIONS
 from depalma.model import AttemptRef, EventView, HostFacts, JobSpec, Load, MasterAddress, Payload, Report
-from depalma.model.checkpoints import Checkpoint, CommitNote
-from depalma.model.output_tail import OutputTail
-from depalma.model.storage_holds import CAUSES
-from depalma.state import commands as c
-from depalma.state.hosts import Host
-from depalma.state.jobs import Job
-from depalma.state.machine import ClusterStateMachine, digest_of
-from depalma.state.queries.events import KINDS, events_after
-from depalma.state.task_states import TRANSITIONS
+from depalma.model.data.checkpoints import Checkpoint, CommitNote
+from depalma.model.data.storage_holds import CAUSES
+from depalma.model.output.tail import OutputTail
 from tests.support.random_policy import BAD_SPECS, order_command, some_cards, some_needs, some_resources
 from tests.unit.state.code_makers import CodeMakers
 from tests.unit.state.file_task_makers import file_tasks

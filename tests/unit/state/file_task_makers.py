@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from depalma.master.state import commands as c
 from depalma.model import Dependency, JobSpec, Payload, Report
 from depalma.model.jobs import EachFile
-from depalma.state import commands as c
 
 TREE = Payload(digest="c" * 64, size_bytes=9)
 

@@ -7,11 +7,11 @@ from typing import Any
 
 import msgspec
 
+from depalma.master.state import commands as c
+from depalma.master.state.task_states import TIMED_OUT
 from depalma.model import Dependency, JobSpec
-from depalma.model.job_changes import JobChanges
-from depalma.model.manifests import Manifest
-from depalma.state import commands as c
-from depalma.state.task_states import TIMED_OUT
+from depalma.model.data.manifests import Manifest
+from depalma.model.submission.job_changes import JobChanges
 
 
 class JobMakers:

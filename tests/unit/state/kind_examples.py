@@ -11,13 +11,13 @@ from typing import Any
 from msgspec.structs import replace
 
 from depalma import __version__, items
+from depalma.master.state import commands as c
 from depalma.model import Dependency, HostFacts, JobSpec, MasterAddress, Payload, Report
-from depalma.model.cards import Card
-from depalma.model.checkpoints import Checkpoint, CommitNote
-from depalma.model.code_tree import command_digest
+from depalma.model.data.checkpoints import Checkpoint, CommitNote
+from depalma.model.data.manifests import Manifest
 from depalma.model.jobs import DataVersion, EachFile
-from depalma.model.manifests import Manifest
-from depalma.state import commands as c
+from depalma.model.machines.gpus import Card
+from depalma.model.software.code_tree import command_digest
 
 SECRET = "s" * 32
 DIGEST = "a" * 64

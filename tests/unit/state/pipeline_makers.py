@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from depalma.model import JobSpec, Payload, Report, faults
-from depalma.model.faults import Fault
-from depalma.model.sources import SAME_SUBMISSION, Source, SourceGroup
-from depalma.state import commands as c
+from depalma.master.state import commands as c
+from depalma.model import JobSpec, Payload, Report
+from depalma.model.attempts import faults
+from depalma.model.attempts.faults import Fault
+from depalma.model.submission.sources import SAME_SUBMISSION, Source, SourceGroup
 
 CALL: dict[str, Any] = {"kind": "function", "function": "module:function", "argv": ()}
 

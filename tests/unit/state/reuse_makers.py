@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from depalma.leader.reuse.comparison import due_tasks
+from depalma.master.leader.reuse.comparison import due_tasks
+from depalma.master.state import commands as c
+from depalma.master.state.handlers.reuse import has_reusable_result
 from depalma.model import Dependency, JobSpec
-from depalma.model.reuse import KEY_BYTES
-from depalma.state import commands as c
-from depalma.state.handlers.reuse import has_reusable_result
+from depalma.model.submission.reuse import KEY_BYTES
 
 
 def comparison(bench, job):

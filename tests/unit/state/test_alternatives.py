@@ -6,20 +6,20 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from depalma.dispatcher import HostOffer
-from depalma.jobarchive import record as records
-from depalma.jobarchive.usage import host_uses, job_use
+from depalma.master.jobarchive import record as records
+from depalma.master.jobarchive.usage import host_uses, job_use
+from depalma.master.scheduler.candidates import SLACK_S
+from depalma.master.scheduler.dispatcher import HostOffer
+from depalma.master.scheduler.preemption import preemptions
+from depalma.master.state import commands as c
+from depalma.master.state.commands import SetJobs
+from depalma.master.state.queries.explanation import needs_text
+from depalma.master.state.queries.placement_reasons import explain
+from depalma.master.state.queries.views import task_view
+from depalma.master.state.queue.eligibility import misfit, tasks_beside
 from depalma.model import JobSpec
-from depalma.model.accounting import grouped
+from depalma.model.api.accounting import grouped
 from depalma.model.jobs import Alternative, spec_as
-from depalma.scheduler.candidates import SLACK_S
-from depalma.scheduler.preemption import preemptions
-from depalma.state import commands as c
-from depalma.state.commands import SetJobs
-from depalma.state.queries.explanation import needs_text
-from depalma.state.queries.placement_reasons import explain
-from depalma.state.queries.views import task_view
-from depalma.state.queue.eligibility import misfit, tasks_beside
 from tests.unit.state.test_state_archived import archived, result_of
 
 

@@ -6,16 +6,16 @@ import random
 
 import pytest
 
-from depalma.config import Settings
-from depalma.leader.hidden_gpus import hides_gpus
-from depalma.leader.renamed_hosts import hand_over
+from depalma.common.config import Settings
+from depalma.master.leader.hidden_gpus import hides_gpus
+from depalma.master.leader.renamed_hosts import hand_over
+from depalma.master.scheduler.candidates import HostOffer
+from depalma.master.scheduler.preemption import preemptions
+from depalma.master.state import commands as c
+from depalma.master.state.queries.placement_reasons import fit_of
 from depalma.model import JobSpec
-from depalma.model.cards import Card, is_model
-from depalma.model.job_changes import JobChanges, changed_spec
-from depalma.scheduler.candidates import HostOffer
-from depalma.scheduler.preemption import preemptions
-from depalma.state import commands as c
-from depalma.state.queries.placement_reasons import fit_of
+from depalma.model.machines.gpus import Card, is_model
+from depalma.model.submission.job_changes import JobChanges, changed_spec
 from tests.support.random_policy import some_cards
 from tests.unit.state.conftest import facts
 

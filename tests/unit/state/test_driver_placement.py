@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from depalma.model.cards import Card
-from depalma.model.driver_requirements import DriverFacts
-from depalma.model.images import Image, Layer, PlatformImage
-from depalma.state import commands as c
-from depalma.state.queries.never_starts import never_warning
-from depalma.state.queue.eligibility import misfit
+from depalma.master.state import commands as c
+from depalma.master.state.queries.never_starts import never_warning
+from depalma.master.state.queue.eligibility import misfit
+from depalma.model.machines.gpus import Card
+from depalma.model.software.driver_requirements import DriverFacts
+from depalma.model.software.images import Image, Layer, PlatformImage
 
 DIGEST = "sha256:" + "0" * 64
 OLD = Card("GPU-1", "RTX 4090", 24 << 30, driver=DriverFacts("x86_64", "550.54", "12.4", "geforce"))

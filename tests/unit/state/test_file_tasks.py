@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
+from depalma.master.state import commands as c
+from depalma.master.state.jobs import Job
+from depalma.master.state.machine import digest_of
+from depalma.master.state.snapshot.new_cluster import blobs_of_job
 from depalma.model import Dependency, JobSpec, Payload
-from depalma.model.each_file import giver_of
+from depalma.model.data.each_file import giver_of
 from depalma.model.jobs import DataVersion, EachFile
-from depalma.state import commands as c
-from depalma.state.jobs import Job
-from depalma.state.machine import digest_of
-from depalma.state.snapshot.new_cluster import blobs_of_job
 from tests.unit.state.file_task_makers import TREE, for_files_of, for_tasks_of, step_of_file_tasks
 from tests.unit.state.kind_examples import packed
 

@@ -8,12 +8,12 @@ import pytest
 from msgspec.structs import replace
 
 from depalma import items
+from depalma.master.state import commands as c
+from depalma.master.state.jobs import Job
+from depalma.master.state.queries.noted_versions import is_unused, job_of, note_of, notes_of_archives, whole_versions
+from depalma.master.state.resumption import Version
 from depalma.model import Payload
-from depalma.model.checkpoints import CommitNote, CommitWarning
-from depalma.state import commands as c
-from depalma.state.jobs import Job
-from depalma.state.queries.noted_versions import is_unused, job_of, note_of, notes_of_archives, whole_versions
-from depalma.state.resumption import Version
+from depalma.model.data.checkpoints import CommitNote, CommitWarning
 from tests.unit.state.test_going_on import heir_of
 from tests.unit.state.test_state_resumption import commit, end, handed_out, start
 

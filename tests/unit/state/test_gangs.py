@@ -7,12 +7,12 @@ import itertools
 import msgspec
 import pytest
 
+from depalma.master.state import commands as c
+from depalma.master.state.queries.explanation import why
+from depalma.master.state.queries.placement_reasons import explain
+from depalma.master.state.queue.gangs import rest_of_gangs
 from depalma.model import Dependency, JobSpec
-from depalma.model.quotes import ALL_QUOTES
-from depalma.state import commands as c
-from depalma.state.queries.explanation import why
-from depalma.state.queries.placement_reasons import explain
-from depalma.state.queue.gangs import rest_of_gangs
+from depalma.model.api.quotes import ALL_QUOTES
 
 
 def states(job):

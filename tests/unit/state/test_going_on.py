@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from depalma.jobarchive import record
+from depalma.master.jobarchive import record
+from depalma.master.state import commands as c
+from depalma.master.state.jobs import Job
+from depalma.master.state.queries.job_statistics import FailureGroups
+from depalma.master.state.steps import at_once
 from depalma.model import Dependency
-from depalma.model.checkpoints import Checkpoint
-from depalma.state import commands as c
-from depalma.state.jobs import Job
-from depalma.state.queries.job_statistics import FailureGroups
-from depalma.state.steps import at_once
+from depalma.model.data.checkpoints import Checkpoint
 
 
 def run(bench: Any, job: Job, index: int, saves: str = "", **report: object) -> None:

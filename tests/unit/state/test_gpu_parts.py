@@ -9,15 +9,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from depalma.dispatcher import HostOffer, plan
+from depalma.master.scheduler.candidates import SLACK_S
+from depalma.master.scheduler.dispatcher import HostOffer, plan
+from depalma.master.scheduler.preemption import preemptions
+from depalma.master.state import commands as c
+from depalma.master.state.queries.placement_reasons import explain
+from depalma.master.state.queue.gpus import fit_of
+from depalma.master.state.queue.quotas import in_words
 from depalma.model import JobSpec
-from depalma.model.gpu_fractions import WHOLE, normal, parts_of
-from depalma.scheduler.candidates import SLACK_S
-from depalma.scheduler.preemption import preemptions
-from depalma.state import commands as c
-from depalma.state.queries.placement_reasons import explain
-from depalma.state.queue.gpus import fit_of
-from depalma.state.queue.quotas import in_words
+from depalma.model.machines.gpu_fractions import WHOLE, normal, parts_of
 
 LEVELS = st.lists(st.sampled_from([0, 10, 25, 30, 50, 75, 99, 100]), min_size=1, max_size=5)
 PARTS = st.sampled_from([1, 10, 25, 30, 33, 50, 70, 99, 100, 200, 300])

@@ -7,13 +7,13 @@ from math import inf
 import pytest
 
 from depalma import __version__
-from depalma.dispatcher import HostOffer, plan
+from depalma.master.scheduler.dispatcher import HostOffer, plan
+from depalma.master.state import commands as c
+from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.master.state.queue import host_index as module
+from depalma.master.state.queue.eligibility import may_start
 from depalma.model import HostFacts, JobSpec, Report
-from depalma.state import commands as c
-from depalma.state.cluster_state import ClusterState
-from depalma.state.machine import ClusterStateMachine
-from depalma.state.queue import host_index as module
-from depalma.state.queue.eligibility import may_start
 
 FACTS = HostFacts(2, 2, 8 << 30, 0, __version__, "3.11", "10.0.0.1")
 

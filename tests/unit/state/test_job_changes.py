@@ -5,13 +5,13 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from depalma.jobarchive import record
+from depalma.master.jobarchive import record
+from depalma.master.state import commands as c
+from depalma.master.state.queries.views import task_view
+from depalma.master.state.steps import at_once
 from depalma.model import Dependency
-from depalma.model.job_changes import JobChanges
-from depalma.model.sources import Source, SourceGroup
-from depalma.state import commands as c
-from depalma.state.queries.views import task_view
-from depalma.state.steps import at_once
+from depalma.model.submission.job_changes import JobChanges
+from depalma.model.submission.sources import Source, SourceGroup
 
 GIB = 1 << 30
 

@@ -8,9 +8,9 @@ from itertools import pairwise
 
 import pytest
 
+from depalma.master.state.handlers.graphs import check_acyclic, find_cycle, total_depth
 from depalma.model import Dependency, JobSpec
 from depalma.model.jobs import MAX_GRAPH
-from depalma.state.handlers.graphs import check_acyclic, find_cycle, total_depth
 
 
 def specs_of(**waits_for):

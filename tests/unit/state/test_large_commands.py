@@ -9,13 +9,13 @@ from collections import Counter
 
 import pytest
 
-from depalma.dispatcher import HostOffer, plan_in_steps
+from depalma.master.scheduler.dispatcher import HostOffer, plan_in_steps
+from depalma.master.state import commands as c
+from depalma.master.state import completions, steps
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.master.state.queries.events import events_after
+from depalma.master.state.queries.views import job_view, task_views
 from depalma.model import Load
-from depalma.state import commands as c
-from depalma.state import completions, steps
-from depalma.state.machine import ClusterStateMachine
-from depalma.state.queries.events import events_after
-from depalma.state.queries.views import job_view, task_views
 from tests.support.large_commands import AT, SHAPES, WITH_HUGE_ARRAYS, unlike_sizes
 
 

@@ -5,15 +5,15 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from depalma import config
-from depalma.api.views.job_details import lifetimes_of
+from depalma.common import config
+from depalma.master.api.views.job_details import lifetimes_of
+from depalma.master.state import commands as c
+from depalma.master.state.queries import lasting_jobs
+from depalma.master.state.queries.lasting_jobs import DAY_S, HistoryRule, due_jobs, ended_jobs, old_results
+from depalma.master.state.steps import at_once
 from depalma.model import Dependency, Payload
-from depalma.model.checkpoints import Checkpoint
-from depalma.model.job_changes import JobChanges
-from depalma.state import commands as c
-from depalma.state.queries import lasting_jobs
-from depalma.state.queries.lasting_jobs import DAY_S, HistoryRule, due_jobs, ended_jobs, old_results
-from depalma.state.steps import at_once
+from depalma.model.data.checkpoints import Checkpoint
+from depalma.model.submission.job_changes import JobChanges
 
 RULE = HistoryRule(days=30, most_jobs=100, results_last=True)
 CALL = {"kind": "function", "argv": (), "function": "math:sqrt"}
@@ -137,8 +137,8 @@ def test_large_arguments_are_promised_only_if_none_was_given_up_before_the_job_w
 
 
 def test_a_job_with_too_many_tasks_is_not_promised_room(bench, monkeypatch):
-    monkeypatch.setattr("depalma.api.views.job_details.MAX_OLD_TASKS", 3)
-    monkeypatch.setattr("depalma.api.views.job_details.MAX_KEPT_TASKS", 2)
+    monkeypatch.setattr("depalma.master.api.views.job_details.MAX_OLD_TASKS", 3)
+    monkeypatch.setattr("depalma.master.api.views.job_details.MAX_KEPT_TASKS", 2)
     for tasks, lasts, can_be_kept in [(2, True, True), (3, True, False), (4, False, False)]:
         job = bench.state.jobs[run(bench, model=True, tasks=tasks)]
         how_long = lifetimes_of(job, config.Settings(), bench.now)[0].how_long

@@ -9,18 +9,18 @@ from math import inf
 import pytest
 
 from depalma import items
-from depalma.leader.dry_run import first_states
+from depalma.master.leader.dry_run import first_states
+from depalma.master.scheduler.fair_share import FairShare, PriorityQueue
+from depalma.master.scheduler.forecast import CapacityTimeline, level
+from depalma.master.state import commands as c
+from depalma.master.state import completions, steps
+from depalma.master.state.completions import Completions
+from depalma.master.state.jobs import Job
+from depalma.master.state.queries.job_statistics import task_map
+from depalma.master.state.queue.gangs import failed_members
+from depalma.master.state.steps import at_once
+from depalma.master.state.task_states import BLOCKED, FAILURES, WORDS
 from depalma.model import FINAL_STATES, Dependency, JobSpec, Payload
-from depalma.scheduler.fair_share import FairShare, PriorityQueue
-from depalma.scheduler.forecast import CapacityTimeline, level
-from depalma.state import commands as c
-from depalma.state import completions, steps
-from depalma.state.completions import Completions
-from depalma.state.jobs import Job
-from depalma.state.queries.job_statistics import task_map
-from depalma.state.queue.gangs import failed_members
-from depalma.state.steps import at_once
-from depalma.state.task_states import BLOCKED, FAILURES, WORDS
 
 MEETS = {"ok": {"succeeded"}, "fail": {"failed"}, "any": FINAL_STATES}
 

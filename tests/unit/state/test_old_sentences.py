@@ -8,10 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from depalma.agent.monitor.messages import Exits, ProcessExit, decode_from_monitor, encode
+from depalma.master.state.unmet_needs import UnmetNeed
 from depalma.model import HostFacts, Report
-from depalma.model.hosts import HostProblem, Isolation
-from depalma.model.working_directory import DirectoryReport
-from depalma.state.unmet_needs import UnmetNeed
+from depalma.model.data.working_directory import DirectoryReport
+from depalma.model.machines.hosts import HostProblem, Isolation
 from depalma.upgrades.agent_reports import upgraded_facts, upgraded_report
 from depalma.upgrades.host_sentences import problem_in
 from depalma.upgrades.previous_monitor import upgraded_message

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from depalma.state import commands as c
-from depalma.state.queries.placement_reasons import explain
-from depalma.state.queue.quotas import amount, in_units
+from depalma.master.state import commands as c
+from depalma.master.state.queries.placement_reasons import explain
+from depalma.master.state.queue.quotas import amount, in_units
 
 GIB = 1 << 30
 

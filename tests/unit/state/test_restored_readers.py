@@ -2,8 +2,8 @@
 
 import copy
 
-from depalma.backup.access import access_of, impose
-from depalma.state import commands as c
+from depalma.master.backup.access import access_of, impose
+from depalma.master.state import commands as c
 from tests.unit.state.kind_examples import DIGEST
 
 

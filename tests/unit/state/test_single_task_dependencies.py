@@ -6,9 +6,9 @@ import random
 
 import pytest
 
+from depalma.master.state import commands as c
 from depalma.model import Dependency, JobSpec
 from depalma.model.jobs import merged_dependencies
-from depalma.state import commands as c
 from tests.support.seeds import SEED
 from tests.unit.state.test_state_brought_back import retry
 from tests.unit.state.test_state_dependencies import end

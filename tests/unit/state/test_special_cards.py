@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.dispatcher import plan
-from depalma.leader.hidden_gpus import with_gpus_hidden
+from depalma.master.leader.hidden_gpus import with_gpus_hidden
+from depalma.master.scheduler.candidates import HostOffer
+from depalma.master.scheduler.dispatcher import plan
+from depalma.master.state.queries.gpus import statuses
+from depalma.master.state.queries.placement_reasons import fit_of
 from depalma.model import JobSpec
-from depalma.model.cards import Card, CardFilter
-from depalma.scheduler.candidates import HostOffer
-from depalma.state.queries.gpus import statuses
-from depalma.state.queries.placement_reasons import fit_of
+from depalma.model.machines.gpus import Card, CardFilter
 from tests.unit.state.test_cards import GIB, given, note
 
 SLICES = [Card(f"MIG-{n}", "NVIDIA A100-SXM4-40GB MIG 1g.5gb", 5 * GIB, is_instance=True) for n in range(2)]

@@ -9,25 +9,25 @@ from collections.abc import Generator
 import msgspec
 import pytest
 
-from depalma.jobarchive import detail as details
-from depalma.jobarchive import record as records
-from depalma.jobarchive.record import BadRecord, Record
-from depalma.jobarchive.usage import host_uses, job_use
+from depalma.master.jobarchive import detail as details
+from depalma.master.jobarchive import record as records
+from depalma.master.jobarchive.record import BadRecord, Record
+from depalma.master.jobarchive.usage import host_uses, job_use
+from depalma.master.state import commands as c
+from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.completions import Completions
+from depalma.master.state.jobs import Job
+from depalma.master.state.queries.placement_reasons import explain
+from depalma.master.state.queries.progress import job_warnings
+from depalma.master.state.queries.views import job_view, task_views
+from depalma.master.state.snapshot.records import JobRecord
+from depalma.master.state.task_states import SUCCEEDED
 from depalma.model import JobSpec, Payload, Report
-from depalma.model.accounting import JobUse
-from depalma.model.job_paths import SubmitDirectory
-from depalma.model.quotes import ALL_QUOTES
-from depalma.model.task_warnings import WARNED_TASKS
-from depalma.model.working_directory import DirectoryReport
-from depalma.state import commands as c
-from depalma.state.cluster_state import ClusterState
-from depalma.state.completions import Completions
-from depalma.state.jobs import Job
-from depalma.state.queries.placement_reasons import explain
-from depalma.state.queries.progress import job_warnings
-from depalma.state.queries.views import job_view, task_views
-from depalma.state.snapshot.records import JobRecord
-from depalma.state.task_states import SUCCEEDED
+from depalma.model.api.accounting import JobUse
+from depalma.model.api.quotes import ALL_QUOTES
+from depalma.model.data.job_paths import SubmitDirectory
+from depalma.model.data.working_directory import DirectoryReport
+from depalma.model.output.task_warnings import WARNED_TASKS
 
 AT = 1_795_000_000.0
 

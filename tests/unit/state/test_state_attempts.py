@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from depalma.master.state import commands as c
+from depalma.master.state.attempt_history import KEEP_TAILS
+from depalma.master.state.queries.placement_reasons import explain
+from depalma.master.state.snapshot.new_cluster import blobs_of
 from depalma.model import Payload, Report
-from depalma.model.output_tail import OutputTail, not_kept
-from depalma.state import commands as c
-from depalma.state.attempt_history import KEEP_TAILS
-from depalma.state.queries.placement_reasons import explain
-from depalma.state.snapshot.new_cluster import blobs_of
+from depalma.model.output.tail import OutputTail, not_kept
 
 
 def test_an_attempt_from_assignment_to_result(bench):

@@ -5,9 +5,9 @@ from __future__ import annotations
 import random
 from typing import Any
 
-from depalma.state import commands as c
-from depalma.state.commands.base import Origin
-from depalma.state.machine import ClusterStateMachine
+from depalma.master.state import commands as c
+from depalma.master.state.commands.base import Origin
+from depalma.master.state.machine import ClusterStateMachine
 from tests.unit.state.fuzzed_values import fuzzed
 from tests.unit.state.kind_examples import ACCEPTED, SECRET, SPEC, set_stage
 
@@ -31,7 +31,7 @@ def test_an_origin_changes_no_outcome(bench: Any) -> None:
 
 
 def test_tasks_flush_the_events_and_not_the_record(bench: Any, monkeypatch: Any) -> None:
-    monkeypatch.setattr("depalma.state.event_log.KEEP_EVENTS", 2)
+    monkeypatch.setattr("depalma.master.state.event_log.KEEP_EVENTS", 2)
     bench.host()
     for machine in (bench.machine, bench.twin):
         machine.apply(c.encode(c.SubmitJob("", SPEC, 1.0), ANN), 1)

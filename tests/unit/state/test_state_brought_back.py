@@ -6,8 +6,8 @@ import random
 
 import pytest
 
+from depalma.master.state import commands as c
 from depalma.model import Dependency
-from depalma.state import commands as c
 
 
 def run(bench, job, index=0, outcome="succeeded"):

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from depalma.master.state import commands as c
+from depalma.master.state import hosts
+from depalma.master.state.queries import views
+from depalma.master.state.snapshot.new_cluster import blobs_of
 from depalma.model import Load
-from depalma.model.code_tree import code_tree_at, command_digest, requirements_of, tree_digest
-from depalma.state import commands as c
-from depalma.state import hosts
-from depalma.state.queries import views
-from depalma.state.snapshot.new_cluster import blobs_of
+from depalma.model.software.code_tree import code_tree_at, command_digest, requirements_of, tree_digest
 
 A, B = "a" * 64, "b" * 64
 
@@ -157,7 +157,7 @@ def test_views_name_who_has_it(bench):
 
 def test_signatures_are_kept_for_the_latest_entries(bench, monkeypatch):
     """The older ones are implied by the index."""
-    monkeypatch.setattr("depalma.state.handlers.code.KEEP_ACKNOWLEDGEMENTS", 2)
+    monkeypatch.setattr("depalma.master.state.handlers.code.KEEP_ACKNOWLEDGEMENTS", 2)
     host = bench.host()
     for index, digest in enumerate((A, B, A), 1):
         add(bench, digest=digest)

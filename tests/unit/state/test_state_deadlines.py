@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from depalma import items
+from depalma.master.state import commands as c
+from depalma.master.state.handlers import timers
+from depalma.master.state.queries.placement_reasons import explain
+from depalma.master.state.queries.views import job_view, task_view
 from depalma.model import Payload
-from depalma.state import commands as c
-from depalma.state.handlers import timers
-from depalma.state.queries.placement_reasons import explain
-from depalma.state.queries.views import job_view, task_view
 
 
 def pass_time(bench, seconds: float, limit: int = 1000) -> int:

@@ -6,10 +6,10 @@ import time
 
 import pytest
 
+from depalma.master.state import commands as c
+from depalma.master.state.queries.placement_reasons import explain
+from depalma.master.state.queries.views import job_view, task_view, task_views
 from depalma.model import Dependency, JobSpec, Report
-from depalma.state import commands as c
-from depalma.state.queries.placement_reasons import explain
-from depalma.state.queries.views import job_view, task_view, task_views
 
 ENDS = ("succeeded", "failed", "timed_out", "lost", "cancelled")
 

@@ -7,10 +7,10 @@ from collections import deque
 
 import pytest
 
-from depalma.state import commands as c
-from depalma.state import event_log
-from depalma.state.cluster_state import ClusterState
-from depalma.state.queries.events import events_after, newest, oldest_kept
+from depalma.master.state import commands as c
+from depalma.master.state import event_log
+from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.queries.events import events_after, newest, oldest_kept
 
 
 def run_some(bench) -> None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.state import commands as c
-from depalma.state.machine import digest_of
+from depalma.master.state import commands as c
+from depalma.master.state.machine import digest_of
 
 
 def open_session(bench, job, task=None, argv=(), request="", by="ann"):

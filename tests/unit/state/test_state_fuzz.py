@@ -12,10 +12,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from depalma.state import commands, job_tasks
-from depalma.state.machine import ClusterStateMachine, UnknownLogCommand, digest_of
-from depalma.state.snapshot.new_cluster import blobs_of_job
-from depalma.state.task_states import QUEUED
+from depalma.master.state import commands, job_tasks
+from depalma.master.state.machine import ClusterStateMachine, UnknownLogCommand, digest_of
+from depalma.master.state.snapshot.new_cluster import blobs_of_job
+from depalma.master.state.task_states import QUEUED
 from tests.support.seeds import SEED
 
 #: How many commands `test_random_commands` makes; the state machine of test_state_hypothesis.py makes a quarter more.

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.state import commands as c
-from depalma.state.queries.placement_reasons import explain
+from depalma.master.state import commands as c
+from depalma.master.state.queries.placement_reasons import explain
 
 
 def drain(bench, name="h1", deadline_at=None, **changes):

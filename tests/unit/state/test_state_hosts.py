@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from depalma.state import commands as c
+from depalma.master.state import commands as c
 
 
 def test_a_host_is_down_until_its_agent_comes(bench):

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule, run_state_machine_as_test
 
 from depalma import items
+from depalma.master.state import commands as c
 from depalma.model import FINAL_STATES, Dependency, Payload, Report
-from depalma.state import commands as c
 from tests.unit.state.fuzzed_values import fuzzed
 from tests.unit.state.kind_examples import ACCEPTED, FACTS, REFUSED
 from tests.unit.state.test_state_fuzz import COMMANDS

@@ -6,12 +6,12 @@ from dataclasses import dataclass
 
 import pytest
 
-from depalma.state import commands as c
-from depalma.state.attempt_history import AttemptHistory
-from depalma.state.invariants import BrokenInvariant
-from depalma.state.job_record import GangRun
-from depalma.state.queue.gangs import check_gangs
-from depalma.state.task_states import FAILED, QUEUED, RUNNING, SUCCEEDED
+from depalma.master.state import commands as c
+from depalma.master.state.attempt_history import AttemptHistory
+from depalma.master.state.invariants import BrokenInvariant
+from depalma.master.state.job_record import GangRun
+from depalma.master.state.queue.gangs import check_gangs
+from depalma.master.state.task_states import FAILED, QUEUED, RUNNING, SUCCEEDED
 
 
 @dataclass

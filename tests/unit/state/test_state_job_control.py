@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.model.quotes import ALL_QUOTES
-from depalma.state import commands as c
-from depalma.state.queries.placement_reasons import explain
-from depalma.state.queries.views import job_view, task_view, task_views
+from depalma.master.state import commands as c
+from depalma.master.state.queries.placement_reasons import explain
+from depalma.master.state.queries.views import job_view, task_view, task_views
+from depalma.model.api.quotes import ALL_QUOTES
 
 
 def hold(bench, *jobs, request=""):

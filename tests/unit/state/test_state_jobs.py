@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from depalma import items
+from depalma.master.state import commands as c
+from depalma.master.state import request_dedup
 from depalma.model import JobSpec, Payload
-from depalma.state import commands as c
-from depalma.state import request_dedup
 
 DIGEST = "ab" * 32
 

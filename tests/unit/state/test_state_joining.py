@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from depalma.state import commands as c
-from depalma.state.handlers.joining import MAX_OPEN
-from depalma.state.machine import ClusterStateMachine, digest_of
+from depalma.master.state import commands as c
+from depalma.master.state.handlers.joining import MAX_OPEN
+from depalma.master.state.machine import ClusterStateMachine, digest_of
 
 SECRET, OTHER = "a" * 64, "b" * 64
 

@@ -14,8 +14,8 @@ from typing import Any, get_args
 import msgspec
 import pytest
 
-from depalma.state import commands as c
-from depalma.state.queries.events import KINDS
+from depalma.master.state import commands as c
+from depalma.master.state.queries.events import KINDS
 from tests.unit.state.conftest import Bench
 from tests.unit.state.fuzzed_values import fuzzed
 from tests.unit.state.kind_examples import ACCEPTED, AGAIN, EVENTS, NEVER_REFUSED, REFUSED, set_stage

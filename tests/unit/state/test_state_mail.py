@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from depalma.master.state import commands as c
 from depalma.model import Dependency
-from depalma.model.mail import MAIL_WEBHOOK
-from depalma.state import commands as c
+from depalma.model.submission.mail import MAIL_WEBHOOK
 
 
 @pytest.fixture(autouse=True)

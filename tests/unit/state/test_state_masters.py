@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from depalma.master.state import commands as c
+from depalma.master.state.queries.events import events_after
 from depalma.model import MasterAddress
-from depalma.state import commands as c
-from depalma.state.queries.events import events_after
 
 M1, M2, M3 = (MasterAddress(f"m{n}", f"10.0.0.{n}", 7070, 7071) for n in (1, 2, 3))
 

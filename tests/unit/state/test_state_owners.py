@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from depalma.master.state import commands as c
+from depalma.master.state.queries.placement_reasons import explain
+from depalma.master.state.queries.views import host_view, task_view
 from depalma.model import Load
-from depalma.model.owner_policy import OwnerPolicy
-from depalma.state import commands as c
-from depalma.state.queries.placement_reasons import explain
-from depalma.state.queries.views import host_view, task_view
+from depalma.model.machines.owner_policy import OwnerPolicy
 
 
 def note(bench, reason="input at tty1", step="", suspended=False, host="h1", life=1):

@@ -9,12 +9,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from depalma.master.state.attempt_history import KEEP_ATTEMPTS, KEEP_TAILS, AttemptHistory, PastAttempt
+from depalma.master.state.completions import Completions
+from depalma.master.state.event_log import EventLog
+from depalma.master.state.queue.ready_jobs import SortedKeys
 from depalma.model import Payload, slots_of
-from depalma.model.output_tail import OutputTail
-from depalma.state.attempt_history import KEEP_ATTEMPTS, KEEP_TAILS, AttemptHistory, PastAttempt
-from depalma.state.completions import Completions
-from depalma.state.event_log import EventLog
-from depalma.state.queue.ready_jobs import SortedKeys
+from depalma.model.output.tail import OutputTail
 
 NOTE = (1, "h1", 0, None, "", 3, "digest", "because")
 

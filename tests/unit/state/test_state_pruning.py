@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
-from depalma.jobarchive import record
-from depalma.leader.job_outputs import files_of
+from depalma.master.jobarchive import record
+from depalma.master.leader.job_outputs import files_of
+from depalma.master.state import commands as c
+from depalma.master.state.jobs import Job
+from depalma.master.state.steps import at_once
 from depalma.model import Dependency, JobSpec, Payload
-from depalma.model.ranking import standing
-from depalma.state import commands as c
-from depalma.state.jobs import Job
-from depalma.state.steps import at_once
+from depalma.model.output.ranking import standing
 
 
 def states(job: Job) -> list[str]:

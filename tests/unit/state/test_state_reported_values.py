@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from depalma.leader.report_batches import in_parts
+from depalma.master.leader.report_batches import in_parts
+from depalma.master.state.queries.progress import task_values
 from depalma.model import Report
-from depalma.model.reported_values import MAX_NAMES, packed_values
-from depalma.state.queries.progress import task_values
+from depalma.model.output.reported_values import MAX_NAMES, packed_values
 from tests.unit.state.conftest import Bench
 
 SCORES = packed_values({f"iou/class {number}": 0.5 for number in range(MAX_NAMES)}, {"loss": (0.1, 0.9)})

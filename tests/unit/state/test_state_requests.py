@@ -6,11 +6,11 @@ from random import Random
 
 import pytest
 
+from depalma.master.state import commands as c
+from depalma.master.state import request_dedup
+from depalma.master.state.machine import ClusterStateMachine, digest_of
+from depalma.master.state.request_dedup import with_seen
 from depalma.model import JobSpec
-from depalma.state import commands as c
-from depalma.state import request_dedup
-from depalma.state.machine import ClusterStateMachine, digest_of
-from depalma.state.request_dedup import with_seen
 
 SPEC = JobSpec(kind="command", argv=("true",))
 LIMIT = 40

@@ -4,13 +4,13 @@ import random
 
 import pytest
 
+from depalma.master.state import commands as c
+from depalma.master.state.queries.views import task_view
+from depalma.master.state.resumption import TaskCheckpoints
+from depalma.master.state.snapshot.new_cluster import blobs_of
 from depalma.model import JobSpec, Report
-from depalma.model.checkpoints import MAX_PENDING, Checkpoint, CommitWarning
-from depalma.model.faults import LOST_VERSION, Fault
-from depalma.state import commands as c
-from depalma.state.queries.views import task_view
-from depalma.state.resumption import TaskCheckpoints
-from depalma.state.snapshot.new_cluster import blobs_of
+from depalma.model.attempts.faults import LOST_VERSION, Fault
+from depalma.model.data.checkpoints import MAX_PENDING, Checkpoint, CommitWarning
 from tests.support.seeds import SEED
 
 GIB = 1 << 30

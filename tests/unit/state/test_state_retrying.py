@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from depalma.state import commands as c
-from depalma.state.queries.placement_reasons import explain
+from depalma.master.state import commands as c
+from depalma.master.state.queries.placement_reasons import explain
 
 
 def retry(bench, *jobs):

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from depalma.leader.reuse.index import KeyIndex
+from depalma.master.leader.reuse.index import KeyIndex
+from depalma.master.state import commands as c
+from depalma.master.state.snapshot.new_cluster import blobs_of
+from depalma.master.state.steps import at_once
 from depalma.model import Dependency, JobSpec, Payload
-from depalma.model.reuse import COMPARED_BY_CONTENTS, NOT_COMPARED
-from depalma.state import commands as c
-from depalma.state.snapshot.new_cluster import blobs_of
-from depalma.state.steps import at_once
+from depalma.model.submission.reuse import COMPARED_BY_CONTENTS, NOT_COMPARED
 from tests.unit.state.reuse_makers import comparison
 
 OUTPUTS = Payload(digest="b" * 64, size_bytes=9)

@@ -6,12 +6,12 @@ from typing import Any
 
 import msgspec
 
+from depalma.master.state import commands as c
+from depalma.master.state.commands.base import Origin
+from depalma.master.state.queries.never_starts import never_warning
 from depalma.model import JobSpec
-from depalma.model.hosts import Isolation
 from depalma.model.jobs import Alternative
-from depalma.state import commands as c
-from depalma.state.commands.base import Origin
-from depalma.state.queries.never_starts import never_warning
+from depalma.model.machines.hosts import Isolation
 
 
 def prepare(bench: Any, isolation: Isolation, **fields: Any) -> None:

@@ -8,10 +8,11 @@ from zoneinfo import ZoneInfo
 import msgspec
 import pytest
 
-from depalma.leader.timers import tick_of
-from depalma.model import Dependency, JobSpec, Payload, cron
-from depalma.state import commands as c
-from depalma.state.snapshot.new_cluster import blobs_of
+from depalma.master.leader.timers import tick_of
+from depalma.master.state import commands as c
+from depalma.master.state.snapshot.new_cluster import blobs_of
+from depalma.model import Dependency, JobSpec, Payload
+from depalma.model.submission import cron
 
 SPEC = JobSpec(kind="command", argv=("true",))
 

@@ -10,11 +10,11 @@ import msgspec
 import pytest
 
 from depalma import items
+from depalma.master.state import commands as c
+from depalma.master.state.machine import ClusterStateMachine, digest_of
+from depalma.master.state.snapshot import codec
+from depalma.master.state.snapshot.codec import FORMAT, BadSnapshot
 from depalma.model import Payload
-from depalma.state import commands as c
-from depalma.state.machine import ClusterStateMachine, digest_of
-from depalma.state.snapshot import codec
-from depalma.state.snapshot.codec import FORMAT, BadSnapshot
 
 FORMAT_1 = Path(__file__).parent / "format1.snapshot"
 FORMAT_2 = Path(__file__).parent / "format2.snapshot"

@@ -7,14 +7,15 @@ from typing import Any
 
 import pytest
 
-from depalma.model import Dependency, JobSpec, faults
-from depalma.model.faults import MISSING_BLOB, Fault
-from depalma.model.sources import SAME_SUBMISSION, Source, SourceGroup
-from depalma.state import commands as c
-from depalma.state.handlers.lost_results import MOST_LOSSES
-from depalma.state.jobs import Job
-from depalma.state.machine import digest_of
-from depalma.state.unmet_needs import UnmetNeed
+from depalma.master.state import commands as c
+from depalma.master.state.handlers.lost_results import MOST_LOSSES
+from depalma.master.state.jobs import Job
+from depalma.master.state.machine import digest_of
+from depalma.master.state.unmet_needs import UnmetNeed
+from depalma.model import Dependency, JobSpec
+from depalma.model.attempts import faults
+from depalma.model.attempts.faults import MISSING_BLOB, Fault
+from depalma.model.submission.sources import SAME_SUBMISSION, Source, SourceGroup
 from tests.unit.state.pipeline_makers import CALL, large, step_of_pipelines
 
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from depalma.master.state import commands as c
+from depalma.master.state.jobs import Job
+from depalma.master.state.queries.placement_reasons import explain
 from depalma.model import Dependency
-from depalma.state import commands as c
-from depalma.state.jobs import Job
-from depalma.state.queries.placement_reasons import explain
 
 
 def cancel(bench: Any, job: Job, *indices: int) -> tuple[int, ...]:

@@ -7,14 +7,15 @@ import unicodedata
 
 import pytest
 
-from depalma.model import JobSpec, cron
-from depalma.model.cards import Card
-from depalma.model.characters import ascii_int, ascii_lower
-from depalma.model.images import Image
-from depalma.state import commands as c
-from depalma.state.machine import ClusterStateMachine
-from depalma.state.printable_text import is_plain, shown
-from depalma.state.queue.label_constraints import holds, rule_of
+from depalma.master.state import commands as c
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.master.state.printable_text import is_plain, shown
+from depalma.master.state.queue.label_constraints import holds, rule_of
+from depalma.model import JobSpec
+from depalma.model.machines.gpus import Card
+from depalma.model.software.images import Image
+from depalma.model.submission import cron
+from depalma.model.text.characters import ascii_int, ascii_lower
 
 #: A heart and a digit that Python 3.11 does not know and 3.12 does.
 HEART, ONE = "\U0001fa77", "\U0001e4f1"

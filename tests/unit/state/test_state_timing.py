@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from depalma.master.state import commands as c
+from depalma.master.state.queries.placement_reasons import explain
+from depalma.master.state.queries.views import job_view, task_view
 from depalma.model import Dependency, JobSpec
-from depalma.state import commands as c
-from depalma.state.queries.placement_reasons import explain
-from depalma.state.queries.views import job_view, task_view
 
 
 def fail(bench, job, number, outcome="failed", **report):

@@ -8,14 +8,15 @@ from typing import get_args
 
 import pytest
 
-import depalma.state
+import depalma.master.state
 from depalma import items
-from depalma.model import Dependency, HostFacts, JobSpec, Payload, Report, TaskState, faults
-from depalma.model.faults import Fault
+from depalma.master.state import commands as c
+from depalma.master.state.task_states import TRANSITIONS, transitions_markdown
+from depalma.model import Dependency, HostFacts, JobSpec, Payload, Report, TaskState
+from depalma.model.attempts import faults
+from depalma.model.attempts.faults import Fault
 from depalma.model.jobs import DataVersion, EachFile
-from depalma.model.sources import Source, SourceGroup
-from depalma.state import commands as c
-from depalma.state.task_states import TRANSITIONS, transitions_markdown
+from depalma.model.submission.sources import Source, SourceGroup
 from tests.unit.state.pipeline_makers import CALL, large
 from tests.unit.state.reuse_makers import comparison
 
@@ -253,6 +254,6 @@ def test_the_table_speaks_of_known_states():
 
 def test_design_shows_the_table():
     """DESIGN.md carries what `transitions_markdown` makes."""
-    text = (Path(depalma.state.__file__).parent / "DESIGN.md").read_text()
+    text = (Path(depalma.master.state.__file__).parent / "DESIGN.md").read_text()
 
     assert transitions_markdown() in text

@@ -5,12 +5,12 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from depalma.master.state import commands as c
+from depalma.master.state.queries import placement_reasons as explain_module
+from depalma.master.state.queries.placement_reasons import explain
+from depalma.master.state.queries.views import host_view, job_view, task_view, task_views
 from depalma.model import Dependency, Load, Payload
-from depalma.model.quotes import ALL_QUOTES
-from depalma.state import commands as c
-from depalma.state.queries import placement_reasons as explain_module
-from depalma.state.queries.placement_reasons import explain
-from depalma.state.queries.views import host_view, job_view, task_view, task_views
+from depalma.model.api.quotes import ALL_QUOTES
 
 
 def test_a_job_as_programs_see_it(bench):

@@ -5,12 +5,12 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from depalma.master.state import commands as c
+from depalma.master.state.handlers.webhooks import MAX_WEBHOOKS
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.master.state.outbox import matches
+from depalma.master.state.snapshot import codec, new_cluster
 from depalma.model import EventView, Report
-from depalma.state import commands as c
-from depalma.state.handlers.webhooks import MAX_WEBHOOKS
-from depalma.state.machine import ClusterStateMachine
-from depalma.state.outbox import matches
-from depalma.state.snapshot import codec, new_cluster
 
 SECRET = "s" * 32
 URL = "http://127.0.0.1:9/hook?token=1"
@@ -358,7 +358,9 @@ def test_who_wants_nothing_of_it_is_not_even_looked_at(bench, monkeypatch):
         add(bench, f"u{number}", "task.*", users=(f"user{number}",))
     add(bench, "other", "host.*")
     bench.host(slots=100)
-    monkeypatch.setattr("depalma.state.outbox.Webhook.wants", lambda webhook, job: asked.append(webhook.name) is None)
+    monkeypatch.setattr(
+        "depalma.master.state.outbox.Webhook.wants", lambda webhook, job: asked.append(webhook.name) is None
+    )
     work(bench, user="user7")
 
     assert set(asked) == {"u7"}

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
+from depalma.master.state import commands as c
 from depalma.model import JobSpec
-from depalma.state import commands as c
 from depalma.upgrades.stored_names import as_stored
 
 OLD, NEW = "gru\u0308n", "gr\u00fcn"

@@ -2,14 +2,14 @@
 
 import pytest
 
-from depalma.dispatcher import HostOffer
+from depalma.master.scheduler.dispatcher import HostOffer
+from depalma.master.scheduler.forecast import Forecaster
+from depalma.master.state import commands as c
+from depalma.master.state.queries.verdict import verdict_of
+from depalma.master.state.queries.views import job_view
+from depalma.master.state.steps import at_once
 from depalma.model import Dependency, Load
-from depalma.model.progress import TaskSample
-from depalma.scheduler.forecast import Forecaster
-from depalma.state import commands as c
-from depalma.state.queries.verdict import verdict_of
-from depalma.state.queries.views import job_view
-from depalma.state.steps import at_once
+from depalma.model.output.progress import TaskSample
 
 
 @pytest.fixture(autouse=True)

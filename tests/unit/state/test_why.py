@@ -6,9 +6,9 @@ import re
 
 import pytest
 
-from depalma.state import commands as c
-from depalma.state.machine import ClusterStateMachine
-from depalma.state.queries.explanation import MOST, needs_text, why
+from depalma.master.state import commands as c
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.master.state.queries.explanation import MOST, needs_text, why
 
 
 def told(bench, job, index=None):

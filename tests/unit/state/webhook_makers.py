@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from typing import Any
 
-from depalma.state import commands as c
+from depalma.master.state import commands as c
 
 SECRET = "s" * 32
 

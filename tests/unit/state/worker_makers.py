@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from depalma.master.state import commands as c
 from depalma.model import JobSpec
-from depalma.state import commands as c
 
 
 def kept_worker(fuzzer: Any) -> c.AnyLogCommand:

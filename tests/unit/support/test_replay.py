@@ -7,10 +7,10 @@ from pathlib import Path
 from depalma import __version__
 from depalma.consensus import recovery
 from depalma.consensus.snapshot_format import Header
-from depalma.dispatcher import HostOffer, plan
+from depalma.master.scheduler.dispatcher import HostOffer, plan
+from depalma.master.state import commands as c
+from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import HostFacts, JobSpec
-from depalma.state import commands as c
-from depalma.state.machine import ClusterStateMachine
 from depalma.testing.replay import all_connected, replay
 
 FACTS = HostFacts(2, 2, 8 << 30, 0, __version__, "3.11", "10.0.0.1")

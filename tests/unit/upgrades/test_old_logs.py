@@ -8,12 +8,12 @@ import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from depalma.master.state import commands as c
+from depalma.master.state.commands.base import Origin
+from depalma.master.state.machine import ClusterStateMachine, UnknownLogCommand
 from depalma.model import HostFacts, JobSpec, Report
-from depalma.model.job_changes import JobChanges
-from depalma.model.releases import RELEASE, release_name
-from depalma.state import commands as c
-from depalma.state.commands.base import Origin
-from depalma.state.machine import ClusterStateMachine, UnknownLogCommand
+from depalma.model.machines.releases import RELEASE, release_name
+from depalma.model.submission.job_changes import JobChanges
 from depalma.upgrades.log_entries import RaiseFeatureLevel
 from tests.support.seeds import SEED
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import msgspec
 
 from depalma import __version__
-from depalma.model import HostFacts, protocol
+from depalma.model import HostFacts
+from depalma.model.protocols import agents as protocol
 from depalma.upgrades.previous_agent import for_any_agent
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from depalma.model.output_lines import numbered_by_stream
-from depalma.model.output_tail import AttemptTail, OutputTail, pack
+from depalma.model.output.lines import numbered_by_stream
+from depalma.model.output.tail import AttemptTail, OutputTail, pack
 from tests.unit.api.conftest import Agent, Bench
 
 

@@ -7,11 +7,11 @@ import time
 import pytest
 from msgspec import convert
 
-from depalma.api.views.alerts import of_masters
-from depalma.api.views.graph import MAX_JOBS
+from depalma.master.api.views.alerts import of_masters
+from depalma.master.api.views.graph import MAX_JOBS
+from depalma.master.state.commands import ForgetJobs
 from depalma.model import Dependency, MasterView
-from depalma.model.sources import Source, SourceGroup
-from depalma.state.commands import ForgetJobs
+from depalma.model.submission.sources import Source, SourceGroup
 from tests.unit.api.conftest import Bench
 
 

@@ -17,14 +17,14 @@ from typing import Any
 import cloudpickle
 import pytest
 
-from depalma.api.client_hello import is_of_browser
-from depalma.api.views.code import file_change
 from depalma.client.functions import pack_call
-from depalma.model import output_lines
-from depalma.model.call_text import MAX_CHARACTERS, call_text
-from depalma.web.files import OPTION_TABLE, STATIC
-from depalma.web.pacing import BUDGET, LEAST_BUDGET, TICK_S, budget_at, is_due, pauses_s, stretched_s
-from depalma.web.patches import apply, difference
+from depalma.master.api.client_hello import is_of_browser
+from depalma.master.api.views.code import file_change
+from depalma.master.web.files import OPTION_TABLE, STATIC
+from depalma.master.web.pacing import BUDGET, LEAST_BUDGET, TICK_S, budget_at, is_due, pauses_s, stretched_s
+from depalma.master.web.patches import apply, difference
+from depalma.model.api.call_text import MAX_CHARACTERS, call_text
+from depalma.model.output import lines as output_lines
 
 
 def value_of(rng: Random, depth: int) -> Any:

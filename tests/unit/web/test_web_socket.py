@@ -11,13 +11,13 @@ import aiohttp
 import pytest
 from yarl import URL
 
-from depalma.api.job_actions import WITH_ACTIONS
-from depalma.config import Settings
-from depalma.model.users import HIDDEN
-from depalma.web.app import ROUTES
-from depalma.web.feeds import SHARED
-from depalma.web.files import STATIC
-from depalma.web.watchers import MAX_WATCHES, WATCHERS
+from depalma.common.config import Settings
+from depalma.master.api.job_actions import WITH_ACTIONS
+from depalma.master.web.app import ROUTES
+from depalma.master.web.feeds import SHARED
+from depalma.master.web.files import STATIC
+from depalma.master.web.watchers import MAX_WATCHES, WATCHERS
+from depalma.model.api.users import HIDDEN
 from tests.unit.api.conftest import SECRETS, Bench, wait_until
 from tests.watching import watching
 

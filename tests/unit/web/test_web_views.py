@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from depalma import items
+from depalma.master.state.commands import ForgetJobs, HostLost
+from depalma.master.state.machine import digest_of
+from depalma.master.state.queries.job_matches import SORTS
 from depalma.model import Payload
-from depalma.model.output_tail import AttemptTail, OutputTail, pack
-from depalma.state.commands import ForgetJobs, HostLost
-from depalma.state.machine import digest_of
-from depalma.state.queries.job_matches import SORTS
+from depalma.model.output.tail import AttemptTail, OutputTail, pack
 from tests.unit.api.conftest import Agent, Bench
 
 
@@ -93,9 +93,9 @@ async def check_against_tasks(bench: Bench, at: float) -> None:
 async def test_the_figures_of_a_job_agree_with_its_tasks_all_its_life(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("depalma.state.queries.job_statistics.ROWS", 16)
-    monkeypatch.setattr("depalma.state.queries.job_statistics._SMALL_RUN", 20)
-    monkeypatch.setattr("depalma.api.views.history.ROWS", 16)
+    monkeypatch.setattr("depalma.master.state.queries.job_statistics.ROWS", 16)
+    monkeypatch.setattr("depalma.master.state.queries.job_statistics._SMALL_RUN", 20)
+    monkeypatch.setattr("depalma.master.api.views.history.ROWS", 16)
     rng, begin, machine = Random(2), time.time() - 1_000, bench.master.machine
     bench.host_up()
     machine.state.jobs[bench.submit(count=203, first_index=5)].submitted_at = begin

@@ -14,9 +14,9 @@ from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.lock import Package, lock_text, path_of, read_lock
 from depalma.client.project.managers.tool import ask, unusable
 from depalma.client.project.request import table_at
-from depalma.files import yaml_files
-from depalma.model.environments import Platform
-from depalma.model.projects import CondaPackage
+from depalma.common.files import yaml_files
+from depalma.model.software.environments import Platform
+from depalma.model.software.projects import CondaPackage
 
 #: An entry of `pixi list --json`.
 _Record = dict[str, Any]

@@ -11,7 +11,7 @@ from typing import Any
 from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.credentials import with_login
 from depalma.client.project.request import table_at
-from depalma.files.public_indexes import pypi_url
+from depalma.common.files.public_indexes import pypi_url
 
 
 def poetry_login(source: str, watched: WatchedFiles) -> tuple[str, str]:

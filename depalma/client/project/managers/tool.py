@@ -8,7 +8,7 @@ from pathlib import Path
 
 from depalma.client.project.credentials import without_credentials
 from depalma.client.project.request import ProjectError
-from depalma.files.package_files import PackageProblem, run_tool
+from depalma.common.files.package_files import PackageProblem, run_tool
 
 
 def unusable(lock: Path, reason: str, remedy: str) -> ProjectError:

@@ -21,7 +21,7 @@ raise_limit() {
     fi 2>/dev/null
 }
 
-# suggest NAME VALUE: sets a variable unless the user has, and records it (model/set_variables.py).
+# suggest NAME VALUE: sets a variable unless the user has, and records it (model/attempts/set_variables.py).
 suggest() {
     eval "[ -z \"\${$1+set}\" ]" || return 0
     export "$1=$2"

@@ -1,4 +1,4 @@
-"""Asks the agent of this node whether it is ending the job. `EndingRequest` in model/checkpoints.py is the question."""
+"""Asks the agent of this node whether it is ending the job, by an `EndingRequest` (model/data/checkpoints.py)."""
 
 from __future__ import annotations
 

@@ -13,8 +13,8 @@ from depalma.agent.code.code_directory import CodeDirectory
 from depalma.agent.code.environments import Environments
 from depalma.agent.code.log_replay import CodeLogReplay, EntryApplied, EntryFailed
 from depalma.agent.code.reconciler import pause_after
-from depalma.files.archive import pack
-from depalma.model.code_tree import CodeEntry
+from depalma.common.files.archive import pack
+from depalma.model.software.code_tree import CodeEntry
 
 
 class Masters:

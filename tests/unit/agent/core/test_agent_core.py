@@ -31,7 +31,7 @@ from depalma.agent.core.slot_executors import CLIENT_IDLE_S
 from depalma.agent.core.worker_key import worker_key
 from depalma.model import HostFacts, JobSpec, Payload
 from depalma.model.jobs import Alternative
-from depalma.model.protocol import Assign, Assignment, CodeLog, Forget, JobTemplate, Kill, ReportsCommitted
+from depalma.model.protocols.agents import Assign, Assignment, CodeLog, Forget, JobTemplate, Kill, ReportsCommitted
 
 COMMAND = JobSpec(kind="command", argv=("true",), grace_s=3.0)
 FUNCTION = JobSpec(kind="function", function="m:f", grace_s=4.0, client="c")

@@ -41,8 +41,7 @@ from depalma.agent.core.events import (
 )
 from depalma.agent.core.needs import BlobNeed, CodeNeed
 from depalma.model import HostFacts, JobSpec, Payload, Report
-from depalma.model.code_tree import CodeEntry
-from depalma.model.protocol import (
+from depalma.model.protocols.agents import (
     Assign,
     Assignment,
     CodeLog,
@@ -54,6 +53,7 @@ from depalma.model.protocol import (
     ReportsCommitted,
     Welcome,
 )
+from depalma.model.software.code_tree import CodeEntry
 
 COMMAND = JobSpec(kind="command", argv=("true",), grace_s=3.0)
 FUNCTION = JobSpec(kind="function", function="m:f", grace_s=4.0)

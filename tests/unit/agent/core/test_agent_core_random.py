@@ -11,7 +11,7 @@ import pytest
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.model import AttemptRef, JobSpec, Report
-from depalma.model.protocol import (
+from depalma.model.protocols.agents import (
     Assign,
     Assignment,
     Forget,

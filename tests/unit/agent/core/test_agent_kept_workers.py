@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from depalma.agent.core import events as ev
 from depalma.model import JobSpec
-from depalma.model.protocol import Assign, Assignment, EndWorkers, JobTemplate
+from depalma.model.protocols.agents import Assign, Assignment, EndWorkers, JobTemplate
 
 NAME = (1, 0, 1)
 GONE = ev.WorkerEnded(1, (), "killed", None, 9, 0.0)

@@ -138,7 +138,7 @@ def test_the_owner_is_there_also_for_the_next_incarnation(rig_of: Any) -> None:
 
 @pytest.mark.parametrize("outcome", ["cancelled", "moved"])
 def test_what_is_suspended_can_be_ended_by_the_leader(rig_of: Any, outcome: str) -> None:
-    from depalma.model.protocol import Kill
+    from depalma.model.protocols.agents import Kill
 
     rig = rig_of(slots=1)
     rig.assign((1, 0, 1))

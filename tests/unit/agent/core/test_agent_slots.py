@@ -8,7 +8,7 @@ import pytest
 
 from depalma.agent.core.events import KeepReports, Launch, StopCommand, Tick
 from depalma.model import JobSpec
-from depalma.model.protocol import Kill, Welcome
+from depalma.model.protocols.agents import Kill, Welcome
 
 
 def slots(number: int) -> Welcome:

@@ -8,8 +8,8 @@ import pytest
 
 from depalma.agent.core import events as ev
 from depalma.model import JobSpec, Report
-from depalma.model.lease import SurvivalRule
-from depalma.model.protocol import Kill, LeasesGranted, Suspended, Welcome
+from depalma.model.machines.lease import SurvivalRule
+from depalma.model.protocols.agents import Kill, LeasesGranted, Suspended, Welcome
 
 RULE = SurvivalRule(0.25, 1800.0)
 WELCOME = Welcome(1, "m1", 10.0, 1.0, (), survival=RULE)

@@ -22,7 +22,7 @@ from depalma.agent.core.events import (
     WorkerReady,
 )
 from depalma.model import JobSpec
-from depalma.model.protocol import Kill, Suspended
+from depalma.model.protocols.agents import Kill, Suspended
 
 COMMAND = JobSpec(kind="command", argv=("true",), grace_s=3.0)
 FUNCTION = JobSpec(kind="function", function="m:f", grace_s=4.0)

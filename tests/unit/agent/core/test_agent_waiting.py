@@ -6,7 +6,7 @@ from typing import Any
 
 from depalma.agent.core.events import Disconnected, Recall, Recalled, StartWorker, StopWorker, WorkerReady
 from depalma.model import JobSpec
-from depalma.model.protocol import Waiting
+from depalma.model.protocols.agents import Waiting
 
 FUNCTION = JobSpec(kind="function", function="m:f")
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from depalma.agent.core.events import OwnerChanged
 from depalma.agent.core.owner_rules import QUIET_S, OwnerReading, OwnerRules
-from depalma.model.owner_policy import HostPause, OwnerPolicy
+from depalma.model.machines.owner_policy import HostPause, OwnerPolicy
 
 WALL = 1_700_000_000.0
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from depalma.agent.core.events import KeepReports, PrintWarning, Uploaded, WarnUser
 from depalma.model import JobSpec
-from depalma.model.protocol import Welcome
+from depalma.model.protocols.agents import Welcome
 
 REF = (1, 0, 1)
 

@@ -20,7 +20,7 @@ from depalma.agent.directory.agent_directory import (
 )
 from depalma.agent.monitor.channel import MonitorChannel
 from depalma.model import Payload, Report
-from depalma.model.output_tail import AttemptTail, unpack
+from depalma.model.output.tail import AttemptTail, unpack
 
 
 def report(task: int, **fields: Any) -> Report:

@@ -13,7 +13,7 @@ from depalma.agent.directory.agent_directory import OutputFiles
 from depalma.agent.leftovers import leftover_files
 from depalma.agent.leftovers.retention import OutputRetention
 from depalma.agent.monitor.output_limit import shorten
-from depalma.model.working_directory import LEFT_BYTES
+from depalma.model.data.working_directory import LEFT_BYTES
 
 
 @pytest.mark.parametrize("holes", [True, False])

@@ -9,7 +9,7 @@ import psutil
 import pytest
 
 from depalma.agent.monitor.messages import SpawnRequest
-from depalma.model.in_task import OUTPUT_NOT_WRITTEN
+from depalma.model.attempts.in_task import OUTPUT_NOT_WRITTEN
 
 REOPENS = "echo a; echo b > /dev/stdout; echo c | sort -o /dev/stdout; echo d >&2; echo e > /dev/stderr; echo f"
 #: The monitor takes every path through /proc for one that may hang, like a file on NFS.

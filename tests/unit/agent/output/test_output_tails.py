@@ -6,8 +6,8 @@ from typing import Any
 
 from depalma.agent.core.events import Disconnected, KeepReports, SendReports, Upload, Uploaded, WorkerEnded
 from depalma.model import JobSpec, Payload
-from depalma.model.output_tail import OutputTail
-from depalma.model.protocol import Forget, ReportsCommitted
+from depalma.model.output.tail import OutputTail
+from depalma.model.protocols.agents import Forget, ReportsCommitted
 
 FUNCTION = JobSpec(kind="function", function="m:f")
 SHORT, LONG, KEPT = OutputTail(b"end"), OutputTail(), OutputTail(digest="d", item=3)

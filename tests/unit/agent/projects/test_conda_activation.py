@@ -7,7 +7,7 @@ import pytest
 from depalma.agent.environments.directory import ACTIVATION, EnvironmentDirectory
 from depalma.agent.projects import activation
 from depalma.agent.projects.feature import ProjectFeature
-from depalma.files.package_files import PackageProblem
+from depalma.common.files.package_files import PackageProblem
 from depalma.model.jobs import JobSpec, Payload, Project
 from tests.support.launch_plans import plan_of
 from tests.support.user_projects import write

@@ -25,7 +25,7 @@ from depalma.agent.environments.directory import (
     EnvironmentDirectory,
 )
 from depalma.agent.projects import installer
-from depalma.model.projects import Environment
+from depalma.model.software.projects import Environment
 from tests.support.package_server import PackageServer, lock_of, serving, tar_of
 from tests.support.pythons import other_python
 

@@ -11,7 +11,6 @@ from typing import Any
 import psutil
 import pytest
 
-from depalma import config
 from depalma.agent.directory.agent_directory import lock_directory
 from depalma.agent.images.directory import ImageDirectory
 from depalma.agent.monitor.clock import boottime
@@ -20,6 +19,7 @@ from depalma.agent.sandboxes import monitor_router
 from depalma.agent.sandboxes.layout import Sandboxes
 from depalma.agent.sandboxes.monitor_router import MonitorRouter
 from depalma.agent.sandboxes.task_directories import TaskDirectories
+from depalma.common import config
 from tests.support.fake_leader import wait_until
 
 

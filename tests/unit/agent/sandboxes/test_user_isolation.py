@@ -12,14 +12,14 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from depalma import config
 from depalma.agent.monitor import run_as, sandbox
 from depalma.agent.monitor.namespaces import HIDDEN, READ, SHARED
 from depalma.agent.sandboxes.layout import keys_in_reach
-from depalma.ctl.commands.doctor import isolation_findings
+from depalma.common import config
+from depalma.common.files import task_files
+from depalma.ctl.commands.diagnosis.doctor import isolation_findings
 from depalma.errors import ArchiveError, ConfigError
-from depalma.files import task_files
-from depalma.model.hosts import Isolation
+from depalma.model.machines.hosts import Isolation
 from tests.support.directories import output_members
 
 CLUSTER = "masters: [{id: m1, host: m1, dir: m1}]\n"

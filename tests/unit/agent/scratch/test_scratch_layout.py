@@ -10,8 +10,8 @@ from depalma.agent.scratch.checkpoint_directory import CheckpointDirectory
 from depalma.agent.scratch.scratch_layout import InputFiles
 from depalma.agent.scratch.staging import StagingDirectory
 from depalma.errors import ArchiveError
-from depalma.model.protocol import JobOutput
-from depalma.model.task_parts import Part
+from depalma.model.data.task_parts import Part
+from depalma.model.protocols.agents import JobOutput
 from tests.support.directories import write_files
 from tests.unit.agent.scratch.test_staging import archive_of
 

@@ -15,11 +15,11 @@ import pytest
 from depalma.agent.scratch.checkpoint_directory import CheckpointDirectory, NotReady
 from depalma.agent.scratch.scratch_layout import InputFiles
 from depalma.agent.scratch.staging import StagingDirectory
-from depalma.files import archive, task_files, walker
-from depalma.model.checkpoints import OUTPUTS_DIRECTORY
-from depalma.model.protocol import JobOutput
-from depalma.model.task_parts import Part
-from depalma.model.working_directory import DirectoryReport
+from depalma.common.files import archive, task_files, walker
+from depalma.model.data.checkpoints import OUTPUTS_DIRECTORY
+from depalma.model.data.task_parts import Part
+from depalma.model.data.working_directory import DirectoryReport
+from depalma.model.protocols.agents import JobOutput
 from tests.support.directories import contents_of, write_files
 
 

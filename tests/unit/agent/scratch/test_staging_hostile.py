@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from depalma.agent.scratch.staging import StagingDirectory
+from depalma.common.files import task_files
 from depalma.errors import ArchiveError
-from depalma.files import task_files
-from depalma.model.working_directory import DirectoryReport
+from depalma.model.data.working_directory import DirectoryReport
 from tests.support.directories import output_members
 
 
@@ -80,7 +80,7 @@ LOCKED_FILES = """
 import os, pathlib, tempfile
 from depalma.agent.scratch.checkpoint_directory import CheckpointDirectory
 from depalma.agent.scratch.staging import StagingDirectory
-from depalma.files import task_files
+from depalma.common.files import task_files
 
 if os.getuid() == 0:  # Root can read everything.
     os.setuid(65534)

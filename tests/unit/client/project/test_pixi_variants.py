@@ -17,7 +17,7 @@ import pytest
 from depalma.client.project.cache import Resolution, cache_entry
 from depalma.client.project.request import ProjectError, request_of
 from depalma.client.project.resolving import resolve
-from depalma.model.environments import Platform
+from depalma.model.software.environments import Platform
 from tests.support.user_projects import write
 
 PIXI = """

@@ -16,8 +16,8 @@ import tomli_w
 from depalma.client.project.cache import Resolution, cache_entry
 from depalma.client.project.request import ProjectError, ProjectRequest, request_of
 from depalma.client.project.resolving import resolve
-from depalma.files.public_indexes import pypi_url
-from depalma.model.environments import Platform
+from depalma.common.files.public_indexes import pypi_url
+from depalma.model.software.environments import Platform
 from tests.support.user_projects import PASSWORD, library, make_wheel, package_index, pyproject, uv, uv_variables, write
 
 EXPLICIT = "[tool.uv]\nindex = [{name = 'lab', url = 'PRIVATE', explicit = true}]\nsources.apple.index = 'lab'\n"

@@ -15,7 +15,7 @@ from depalma.client.project.request import ProjectError, nearest_project, reques
 from depalma.client.project.resolving import resolve
 from depalma.client.project.resolving_place import path_in_requirement
 from depalma.ctl.notebook.connection import reopening_advice
-from depalma.model.environments import Platform
+from depalma.model.software.environments import Platform
 from tests.support.built_packages import built_package
 from tests.support.seeds import SEED
 from tests.support.user_projects import commit_all, git, library, package_index, pyproject, uv, uv_variables, write

@@ -23,7 +23,7 @@ from depalma.client.project.managers.poetry import as_specifiers, installed_grou
 from depalma.client.project.request import ProjectError, ProjectRequest, layered, request_of, script_metadata
 from depalma.client.project.resolving import resolve
 from depalma.errors import ConfigError
-from depalma.model.environments import ClusterNeeds, Platform, PlatformNeeds
+from depalma.model.software.environments import ClusterNeeds, Platform, PlatformNeeds
 from tests.support.user_projects import (
     PASSWORD,
     PYTHON,

@@ -3,11 +3,11 @@
 import msgspec
 import pytest
 
-from depalma.client.image_packages import with_more_packages, with_new_packages
+from depalma.client.project.image_packages import with_more_packages, with_new_packages
 from depalma.client.project.request import ProjectRequest, request_in_image
-from depalma.model.images import Image
-from depalma.model.in_task import JOB_PROJECT
+from depalma.model.attempts.in_task import JOB_PROJECT
 from depalma.model.jobs import Project
+from depalma.model.software.images import Image
 
 
 def test_the_tasks_version_of_a_package_wins_over_the_projects_default():

@@ -1,0 +1,1 @@
+"""Which cluster a client talks to, and as whom."""

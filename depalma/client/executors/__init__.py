@@ -1,0 +1,1 @@
+"""Futures and executors, as `concurrent.futures` and asyncio have them."""

@@ -1,0 +1,1 @@
+"""Commands and terminals inside a running task."""

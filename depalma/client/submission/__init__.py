@@ -1,0 +1,1 @@
+"""From options, functions and arguments to submitted jobs and graphs."""

@@ -1,0 +1,82 @@
+"""Turns the futures in pickled calls into the sources of their tasks (model/submission/sources.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from depalma.errors import Rejected
+from depalma.model.submission.sources import MAX_SOURCES, Source, SourceGroup
+from depalma.shipping.pickling import Packed
+
+if TYPE_CHECKING:
+    from depalma.client.executors.futures import TaskFuture
+    from depalma.client.http.transport import Endpoints
+
+#: For the futures of the calls that are being sent, the `job` and `task` by which a later one of these names them.
+SentTogether = Mapping["TaskFuture", tuple[int, int]]
+
+
+def futures_in(pickles: Iterable[bytes]) -> list[TaskFuture]:
+    """Returns the futures that these pickles refer to in place of values, each once."""
+    return list(dict.fromkeys(future for one in pickles if isinstance(one, Packed) for future in one.futures))
+
+
+def modules_in(pickles: Iterable[bytes]) -> frozenset[str]:
+    """Returns the user's modules that these pickles refer to."""
+    return frozenset[str]().union(*(one.modules for one in pickles if isinstance(one, Packed)))
+
+
+def check_cluster(futures: Iterable[TaskFuture], endpoints: Endpoints) -> None:
+    """Refuses a future of another cluster, because its job id would mean a different job in this one.
+
+    Errors: ValueError.
+    """
+    for future in futures:
+        theirs = future._pending.endpoints if future._pending is not None else None
+        if theirs is not endpoints and (theirs is None or set(theirs.urls).isdisjoint(endpoints.urls)):
+            raise ValueError(f"{future!r} belongs to another cluster: pass its result() in its place")
+
+
+def first_unsent(futures: Iterable[TaskFuture], together: SentTogether) -> BaseException | None:
+    """Waits until the futures have tasks, except those that are sent `together` with the caller's.
+
+    Returns the error of the first that never will, or None.
+    """
+    for future in futures:
+        error = None if future in together else future._await_task()
+        if error is not None:
+            return error
+    return None
+
+
+def source_groups(function: bytes, calls: Sequence[bytes], together: SentTogether) -> tuple[SourceGroup, ...]:
+    """Returns for the tasks of these calls their sources: the tasks whose futures they have as arguments.
+
+    Consecutive calls with the same sources form one group. Futures in the job's function are sources of all tasks. It
+    waits until the futures have tasks. Errors: that of a future whose call was never submitted; Rejected (too_large).
+    """
+    futures = futures_in((function, *calls))
+    if not futures:
+        return ()
+    error = first_unsent(futures, together)
+    if error is not None:
+        raise error
+    task_of = {future: together.get(future, (future._job, future.index)) for future in futures}
+    groups: list[SourceGroup] = []
+    previous: list[Source] = []
+    for position, call in enumerate(calls):
+        keys = getattr(call, "future_keys", None) or {}
+        needed = [Source(keys.get(future, future._key), *task_of[future]) for future in futures_in((function, call))]
+        if needed and needed == previous:
+            groups[-1] = replace(groups[-1], count=groups[-1].count + 1)
+        elif needed:
+            groups.append(SourceGroup(position, 1, tuple(needed)))
+        previous = needed
+    total = sum(len(group.sources) for group in groups)
+    if total > MAX_SOURCES:
+        message = f"{total} futures are arguments in one submission; allowed: {MAX_SOURCES}. Submit it in parts"
+        raise Rejected(message, code="too_large")
+    return tuple(groups)

@@ -1,0 +1,1 @@
+"""Uploads and downloads: blobs, input and result files, data sets and code."""

@@ -1,0 +1,1 @@
+"""The commands that hold, change, stop and remove jobs."""

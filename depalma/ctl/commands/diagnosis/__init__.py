@@ -1,0 +1,1 @@
+"""`doctor` and `version`, which check a cluster and the connection to it."""

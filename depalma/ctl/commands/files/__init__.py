@@ -1,0 +1,1 @@
+"""The commands for results, checkpoints, data sets and synced code."""

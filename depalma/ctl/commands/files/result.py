@@ -1,0 +1,333 @@
+"""`result`: what the functions of a job returned. Only here, in the user's own process, is a result unpickled."""
+
+from __future__ import annotations
+
+import json
+import os
+import pickle
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from depalma.client.routes import job_reports
+from depalma.client.routes import jobs as job_routes
+from depalma.ctl import failures, ids
+from depalma.ctl.command import command
+from depalma.ctl.commands.files.checkpoint import fetch_checkpoints
+from depalma.ctl.commands.files.result_code import save_code
+from depalma.ctl.option_values import Whole
+from depalma.ctl.render.output import Column, is_read_at_terminal, print_document, print_json, show_rows
+from depalma.ctl.render.text_format import clean, count, moment
+from depalma.ctl.render.working_directories import offer_of, tell_directories
+from depalma.ctl.session import CliSession
+from depalma.ctl.spec.job_options import checked_output
+from depalma.ctl.task_contents import with_contents
+from depalma.errors import Rejected
+from depalma.model.task_states import FINAL_STATES
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import JobViewJson, TaskViewJson
+
+
+_SAVED_COLUMNS: Sequence[Column[Mapping[str, str]]] = (
+    Column("TASK", lambda row: row["task"]),
+    Column("DIRECTORY", lambda row: row["folder"]),
+)
+
+
+@command(
+    "result",
+    examples=(
+        "depalmactl result 42 --output results/  # also while it runs, or if it failed",
+        "depalmactl result 42 --merge --output all/",
+        "depalmactl result 42 --checkpoint",
+        "depalmactl result 42 --code",
+        "depalmactl result 42.7",
+        "depalmactl result last -o json",
+        "depalmactl result 42.7 --raw > value.pickle",
+    ),
+)
+@click.option("--output", "folder", metavar="DIR", help="Save the job's files in this directory.")
+@click.option("--merge", is_flag=True, help="With --output: put the files of all succeeded tasks into DIR itself.")
+@click.option("--all", "everything", is_flag=True, help="With --output: also the checkpoint and unnamed files.")
+@click.option("--attempt", type=Whole(1), metavar="N", help="With --output: the files that an earlier attempt left.")
+@click.option("--checkpoint", is_flag=True, help="Get the newest checkpoint, into --output DIR or checkpoint-JOB.")
+@click.option("--checkpoint-version", type=Whole(1), metavar="N", help="Get that version instead, with its outputs.")
+@click.option("--code", is_flag=True, help="Get the code that ran, with its lock, into --output DIR or code-JOB.")
+@click.option("--force", is_flag=True, help="Replace files of the same names in the directory.")
+@click.option("--raw", is_flag=True, help="Write the pickled value of one task as it is.")
+@click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
+@click.pass_obj
+def result(
+    session: CliSession,
+    target: ids.Target,
+    raw: bool,
+    folder: str | None,
+    merge: bool,
+    everything: bool,
+    attempt: int | None,
+    checkpoint: bool,
+    checkpoint_version: int | None,
+    code: bool,
+    force: bool,
+) -> None:
+    """Fetch the files of a job, or print what its function returned.
+
+    --output saves the files that the job was asked to keep, or else the checkpoint and the files that its tasks left:
+    those of one task in DIR, those of an array in DIR/INDEX, and those of a task for each file in DIR/FILE. A running
+    task gives its files as they are now. Only --force replaces files.
+
+    Without it, the value of each task is printed on a line: its repr, or with -o json as JSON if it can be.
+
+    Unpickling runs code that the result names: ask only for results of jobs that you trust. Modules are looked for
+    in the current directory too.
+    """
+    job, index = target
+    number = ids.job_id(session, job)
+    if merge and (folder is None or index is not None or attempt or checkpoint or checkpoint_version or code or raw):
+        raise click.UsageError("--merge is for the files of a whole job: result JOB --merge --output DIR")
+    if code:
+        save_code(session, number, folder, force=force)
+        return
+    checkpoint = checkpoint or checkpoint_version is not None
+    if (checkpoint or folder is not None) and session.run(job_routes.job(number))["removed"]:
+        raise failures.Failure(f"the files and checkpoints of job {number} were removed", code="output_gone")
+    if checkpoint:
+        if raw or everything or attempt:
+            raise click.UsageError("--checkpoint does not go with --raw, --all or --attempt")
+        name = f"checkpoint-{number}" if index is None else f"checkpoint-{number}.{index}"
+        fetch_checkpoints(session, number, index, Path(checked_output(folder or name)), checkpoint_version, force=force)
+        return
+    if merge and folder is not None:
+        _merge_files(session, number, Path(checked_output(folder)), everything=everything, force=force)
+        return
+    if folder is not None:
+        _get_files(
+            session, number, index, Path(checked_output(folder)), everything=everything, attempt=attempt, force=force
+        )
+        return
+    if everything or attempt:
+        raise click.UsageError("--all and --attempt are about files: add --output DIR")
+    if force:
+        raise click.UsageError("--force replaces files: add --output DIR")
+    if raw:
+        sys.stdout.buffer.write(_fetch(session, _only_task(session, number, index)))
+        sys.stdout.buffer.flush()
+        return
+    tell_directories(session, {"id": number, "warnings": [], "failure": None})
+    sys.path.insert(0, os.getcwd())
+    values = []
+    bad = 0
+    for task, contents in with_contents(session, ids.tasks(session, number, index), "result"):
+        value = _entry(session, task, contents.get("result"))
+        bad += value["state"] != "succeeded" and (index is not None or value["state"] != "pruned")
+        if session.output in ("json", "yaml"):
+            values.append(value)
+        else:
+            _print_one(session, value, alone=index is not None)
+    if session.output in ("json", "yaml"):
+        print_document(session, values if index is None else values[0])
+    if bad:
+        sys.exit(failures.FAILED)
+
+
+def _get_files(
+    session: CliSession,
+    job: int,
+    index: int | None,
+    directory: Path,
+    *,
+    everything: bool,
+    attempt: int | None,
+    force: bool,
+) -> None:
+    """Downloads the files of one task, or of all tasks of a job, into `directory`, and prints where they are.
+
+    If the host of one of several tasks is out of reach or lacks files, the rest is still saved. The process then exits
+    with 1, unless that task is a rank which has left the outputs to another one.
+
+    Errors: Failure if there are no files, or if they cannot be unpacked.
+    """
+    from depalma.client.transfers import result_files
+    from depalma.errors import ArchiveError
+
+    def warn(text: str) -> None:
+        session.warn(clean(text))
+
+    progress = False if session.quiet else None
+    view = _job_with_files(session, job)
+    alone = index is not None or result_files.is_single(view)
+    rows, is_complete = [], True
+    placed = result_files.with_directories(view, ids.tasks(session, job, index), directory, is_alone=alone)
+    has_ranks = (view["asked"] or {}).get("hosts", 0) > 1
+    # In a job on several hosts, a rank that has left the outputs to another one may be out of reach without harm.
+    dispensable: set[str] = set()
+    if has_ranks and not everything and attempt is None:
+        members = list(placed)
+        placed, dispensable = iter(members), result_files.helping_ranks(members)
+
+    def note_missing(task_id: str, error: Exception) -> None:
+        nonlocal is_complete
+        if task_id in dispensable:
+            warn(str(error))
+        else:
+            click.echo(f"error: {clean(str(error))}", err=True)
+            is_complete = False
+
+    for task, target in placed:
+        try:
+            saving = result_files.save(
+                task,
+                target,
+                warn,
+                checkpoint_directory=result_files.checkpoint_directory_of(view),
+                everything=everything,
+                attempt=attempt,
+                force=force,
+                progress=progress,
+            )
+            if session.run(saving):
+                rows.append({"task": task["id"], "folder": str(target)})
+        except (ArchiveError, OSError) as error:
+            raise failures.Failure(f"{task['id']}: {error}", code="not_unpacked") from error
+        except result_files.FilesMissing as error:
+            rows.append({"task": task["id"], "folder": str(target)})
+            note_missing(task["id"], error)
+        except Rejected as error:
+            if alone or error.code != "log_unavailable":
+                raise
+            note_missing(task["id"], error)  # The hosts of other tasks may still be in reach.
+    if not rows and is_complete:
+        session.run(job_reports.check_reader(job))
+        where = f"job {job}" if index is None else f"task {job}.{index}"
+        why = (
+            "it has left none in a scratch directory"
+            if view["state"] in FINAL_STATES
+            else f"the job is {view['state']}"
+        )
+        if view["state"] == "running":
+            why = "it is running, and has written none into a scratch directory so far"
+        raise failures.Failure(f"{where} has no output files: {why}; see: depalmactl show {job}", code="no_outputs")
+    _print_saved(session, rows, directory)
+    if not is_complete:
+        sys.exit(failures.FAILED)
+
+
+def _merge_files(session: CliSession, job: int, directory: Path, *, everything: bool, force: bool) -> None:
+    """Downloads the files of a job's succeeded tasks into `directory` itself. Errors: Failure, Rejected."""
+    from depalma.client.transfers.result_files import fetch_merged
+    from depalma.errors import ArchiveError
+
+    def warn(text: str) -> None:
+        session.warn(clean(text))
+
+    _job_with_files(session, job)
+    progress = False if session.quiet else None
+    try:
+        _, tasks = session.run(
+            fetch_merged(job, directory, warn, everything=everything, force=force, progress=progress)
+        )
+    except (ArchiveError, OSError) as error:
+        raise failures.Failure(str(error), code="not_unpacked") from error
+    _print_saved(session, [{"task": task, "folder": str(directory)} for task in tasks], directory)
+
+
+def _job_with_files(session: CliSession, job: int) -> JobViewJson:
+    """Returns the view of a job. Errors: Failure if the cluster has given up its files."""
+    view = session.run(job_routes.job(job))
+    if view["archived"]:
+        why = f"the job finished at {moment(view['finished_at'])} and is in the archive only"
+        why += "; if it had to make room, this says so: depalmactl events --kind job.expired"
+        raise failures.Failure(f"the output files of job {job} are no longer kept: {why}", code="output_gone")
+    return view
+
+
+def _print_saved(session: CliSession, rows: Sequence[Mapping[str, str]], directory: Path) -> None:
+    if is_read_at_terminal(session):
+        whose = f"task {rows[0]['task']}" if len(rows) == 1 else count(len(rows), "task")
+        session.narrate(clean(f"saved the files of {whose} in {directory}"))
+    else:
+        show_rows(session, rows, _SAVED_COLUMNS, key="task")
+
+
+def _only_task(session: CliSession, job: int, index: int | None) -> str:
+    """Returns the id of the task for `--raw`: the named one, or the job's only one. Errors: click.UsageError."""
+    if index is not None:
+        return f"{job}.{index}"
+    tasks = session.run(job_routes.task_page(job, {"limit": 2}))["tasks"]
+    if len(tasks) != 1:
+        raise click.UsageError(f"job {job} has several tasks: --raw takes one, such as {job}.0")
+    return tasks[0]["id"]
+
+
+def _fetch(session: CliSession, task: str) -> bytes:
+    """Returns the pickled result of a task. If it has none, the error says how to get its output or files instead.
+
+    Errors: Rejected (not_finished, no_result, unknown_task).
+    """
+    from depalma.client.results.download import bytes_of
+
+    try:
+        return session.run(bytes_of(task))
+    except Rejected as error:
+        if error.code != "no_result":
+            raise
+        view = session.run(job_routes.task(task))
+        advice = f"what a command wrote is in: depalmactl logs {task}"
+        if view["outputs"]:
+            advice = f"get its files with: depalmactl result {view['job']} --output DIR"
+        elif offer := offer_of(session, view):
+            advice = f"it left {offer}"
+        raise Rejected(f"{error} ({advice})", code=error.code) from error
+
+
+def _entry(session: CliSession, task: TaskViewJson, data: bytes | None) -> dict[str, Any]:
+    """Returns what `result` prints of a task: its state, and its value or its error. `data` is its result, if here."""
+    entry: dict[str, Any] = {"task": task["id"], "state": task["state"]}
+    if task["state"] == "succeeded":
+        value = _unpickled(task["id"], _fetch(session, task["id"]) if data is None else data)
+        entry |= {"value": _jsonable(value), "repr": repr(value)}
+    elif task["state"] in FINAL_STATES:
+        entry["error"] = task["error"] or task["reason"] or task["state"]
+    return entry
+
+
+def _unpickled(task: str, data: bytes) -> Any:
+    try:
+        return pickle.loads(data)
+    except Exception as error:  # anything can happen in the code that a pickle names; it is the user's own
+        raise failures.Failure(
+            f"the result of {task} cannot be unpickled here: {type(error).__name__}: {error}. "
+            "Run this where its modules can be imported, or take it as it is with --raw",
+            code="not_unpickled",
+        ) from error
+
+
+def _jsonable(value: Any) -> Any:
+    """Returns the value after a round trip through strict JSON (without NaN), or None if JSON cannot hold it."""
+    try:
+        return json.loads(json.dumps(value, allow_nan=False))
+    except TypeError, ValueError, RecursionError:
+        return None
+
+
+def _print_one(session: CliSession, entry: dict[str, Any], *, alone: bool) -> None:
+    """Prints one task's result: its value on stdout, or else its state and error on stderr.
+
+    `alone` says that the user named this one task. Its value is then printed without escaping control characters.
+    """
+    if session.output == "jsonl":
+        print_json(entry)
+    elif session.output == "name":
+        click.echo(entry["task"])
+    elif entry["state"] == "succeeded":
+        click.echo(clean(entry["repr"]) if not alone else entry["repr"])
+    else:
+        message = entry.get("error") or f"not over yet ({entry['state']})"
+        if entry["state"] == "running":
+            message += "; --output DIR fetches its files as they are now"
+        text = "\n".join(clean(line) for line in message.splitlines())
+        click.echo(f"{entry['task']} {entry['state']}: {text}", err=True)

@@ -1,0 +1,419 @@
+"""`snapshot`: saves the whole state, inspects a saved one, and starts a cluster from it."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, BinaryIO
+
+import click
+
+from depalma.client.routes import code as code_routes
+from depalma.client.routes import snapshot as snapshot_routes
+from depalma.common.files.durable import sync_to_disk
+from depalma.ctl import failures
+from depalma.ctl.command import SubGroup
+from depalma.ctl.commands.installation.after_restore import advise_on_hosts
+from depalma.ctl.render.output import Column, Row, show_rows, show_value
+from depalma.ctl.render.text_format import count, listed, moment, size
+from depalma.ctl.session import CliSession
+
+if TYPE_CHECKING:
+    from depalma.client.http.transport import Request
+    from depalma.common.config import ClusterConfig
+    from depalma.master.backup.master_directories import RestoreResult
+    from depalma.master.backup.snapshot_inspection import Inspection
+    from depalma.master.blobs.backup import BlobWriter
+
+#: The timeout of each read during a download.
+_READ_S = 60.0
+#: Large blobs leave so much of the disk free, for the small ones that follow them.
+_RESERVE_BYTES = 256 * 1024 * 1024
+
+_FILE = click.Path(dir_okay=False, path_type=Path)
+_FILE_OR_DIRECTORY = click.Path(path_type=Path)
+_BACKUP_COLUMNS: Sequence[Column[Row]] = (
+    Column("SAVED", lambda row: moment(row["saved_at"])),
+    Column("CLUSTER", lambda row: row["cluster"]),
+    Column("MASTER", lambda row: row["master"]),
+    Column("COMMANDS", lambda row: row["commands"], right=True),
+    Column("SIZE", lambda row: size(row["size_bytes"]), right=True),
+    Column("STATE", lambda row: "failed" if row["has_failed"] else "partial" if row["lacking_blobs"] else "whole"),
+    Column("LACKS", lambda row: listed(row["lacks"], limit=3)),
+    Column("FILE", lambda row: row["file"]),
+)
+_MASTER_COLUMNS: Sequence[Column[Row]] = (
+    Column("MASTER", lambda row: row["id"]),
+    Column("DIRECTORY", lambda row: row["directory"]),
+    Column("MOVED ASIDE", lambda row: row["moved_aside"]),
+)
+
+
+@click.group(
+    "snapshot", cls=SubGroup, examples=("depalmactl snapshot save lab.snap", "depalmactl snapshot inspect lab.snap")
+)
+def snapshot() -> None:
+    """Back up the state of the cluster to a file, and restore it."""
+
+
+# ---------------------------------------------------------------- save
+
+
+@snapshot.command(
+    "save",
+    examples=(
+        "depalmactl snapshot save lab.snap              # the state: jobs, hosts, code log",
+        "depalmactl snapshot save lab.snap --blobs      # and all large values that it names",
+    ),
+)
+@click.argument("file", type=_FILE, metavar="FILE")
+@click.option("--blobs", is_flag=True, help="Include the blobs: code archives, large arguments and results.")
+@click.option(
+    "--for-others", is_flag=True, help="Leave out everything that may be secret. Such a file cannot be restored."
+)
+@click.option("--force", is_flag=True, help="Replace FILE if it exists.")
+@click.pass_obj
+def save(session: CliSession, file: Path, blobs: bool, for_others: bool, force: bool) -> None:
+    """Save the current state of the cluster to a file.
+
+    FILE appears when it is complete and checked. Only you can read it, because it contains the arguments and variables
+    of jobs. Without --blobs, a restore also needs a master's `blobs` directory.
+
+    With --blobs, it names what it could not save. If that belongs to a kept job, the exit code is 1, and an existing
+    FILE is not replaced.
+    """
+    if file.exists() and not force:
+        raise failures.Failure(f"{file} exists; --force replaces it", code="exists")
+    if blobs and for_others:
+        raise click.UsageError("--blobs and --for-others exclude each other: blobs are arguments, results and code")
+    from depalma.master.backup.secrets_removal import remove_secrets
+    from depalma.master.backup.snapshot_inspection import inspect
+
+    # This quick request fails early if there is no leader. The download has a long timeout.
+    session.run(code_routes.status())
+    reasons: list[str] = []
+    with _temporary(file) as temporary:
+        with temporary.open("r+b") as opened:
+            _download(session, snapshot_routes.download_request(), opened)
+        if for_others:
+            remove_secrets(temporary)
+        found = inspect(temporary)
+        if blobs and found.blobs_missing:
+            reasons = _append_blobs(session, temporary, [digest for owner in found.lacks for digest in owner.blobs])
+            found = inspect(temporary)
+        has_failed = blobs and any(owner.is_kept for owner in found.lacks)
+        if has_failed and file.exists():
+            file = file.with_name(f"{file.name}.failed")
+        sync_to_disk(temporary)
+        temporary.rename(file)
+        sync_to_disk(file.parent)
+    value = {**_fields(found), "file": str(file)}
+    show_value(session, value, _lines(value), key="file")
+    if not (blobs or for_others):
+        _tell_blobs(session, value)
+    if blobs and found.lacks:
+        owners = listed(["kept " * owner.is_kept + owner.name for owner in found.lacks], limit=10)
+        message = f"{file} lacks data of {owners}, and has all the rest: {'; '.join(reasons[:3])}"
+        if has_failed:
+            raise failures.Failure(message, code="blobs_missing")
+        session.warn(message)
+
+
+@contextmanager
+def _temporary(file: Path) -> Iterator[Path]:
+    """Yields a temporary file of mode 0600 beside `file`, and deletes it unless the block has renamed it."""
+    descriptor, name = tempfile.mkstemp(dir=file.parent, prefix=f".{file.name}-")
+    os.close(descriptor)
+    temporary = Path(name)
+    try:
+        yield temporary
+    finally:
+        temporary.unlink(missing_ok=True)
+
+
+def _download(session: CliSession, request: Request, into: BinaryIO) -> int:
+    """Streams the body of an answer into a file, and returns its length.
+
+    Errors: Rejected, and Failure if the body is shorter than announced.
+    """
+    stream = session.connections.open_stream(request, deadline_s=session.timeout_s)
+    try:
+        stream.read_timeout(_READ_S)
+        wanted, got = int(stream.answer.headers.get("content-length", -1)), 0
+        while data := stream.read():
+            into.write(data)
+            got += len(data)
+    finally:
+        stream.close()
+    if got != wanted:
+        raise failures.Failure(
+            f"the download of {request.path} broke off after {got} of {wanted} bytes; try again", code="broken_off"
+        )
+    return got
+
+
+def _append_blobs(session: CliSession, file: Path, digests: Sequence[str]) -> list[str]:
+    """Downloads blobs, and the further blobs (attachments) that they refer to, and appends all to a snapshot file.
+
+    A blob that cannot be read, or for which the disk has no room, is skipped. Returns the reasons for that.
+    """
+    from depalma.errors import HoldersSilent, Rejected
+    from depalma.master.blobs.attached import table_in_file
+    from depalma.master.blobs.backup import BlobWriter
+    from depalma.model.data.attachments import digests_in
+
+    wanted, seen, reasons = list(dict.fromkeys(digests))[::-1], set(digests), []
+    with file.open("r+b") as snapshot_file:
+        snapshot_file.seek(0, os.SEEK_END)
+        writer = BlobWriter(snapshot_file)
+        while wanted:
+            try:
+                offset = _append_blob(session, writer, wanted.pop(), file.parent)
+            except (Rejected, HoldersSilent) as error:
+                if isinstance(error, Rejected) and error.code not in ("unknown_blob", "too_large"):
+                    raise
+                reasons.append(str(error))
+                continue
+            snapshot_file.flush()
+            attached = digests_in(table_in_file(snapshot_file, offset)) - seen
+            seen |= attached
+            wanted += sorted(attached)
+        writer.finish()
+    return list(dict.fromkeys(reasons))
+
+
+def _append_blob(session: CliSession, writer: BlobWriter, digest: str, directory: Path) -> int:
+    """Downloads one blob into a file of this directory, and returns its offset there. Errors: Rejected, NoLeader."""
+    from depalma.client.transfers import blobs
+    from depalma.errors import Rejected
+    from depalma.model.data.digests import is_chunked
+
+    if not is_chunked(digest):
+        with tempfile.TemporaryFile(dir=directory) as blob:
+            length = _download(session, snapshot_routes.blob_request(digest, _READ_S), blob)
+            blob.seek(0)
+            return writer.add(digest, length, iter(lambda: blob.read(1 << 20), b""))
+    chunks = session.run(blobs.manifest(digest))
+    if chunks.size_bytes > shutil.disk_usage(directory).free - _RESERVE_BYTES:
+        raise Rejected(f"the disk of {directory.resolve()} has no room", code="too_large")
+    return writer.add(digest, chunks.size_bytes, blobs.pieces(chunks, session.call), chunks.encoded)
+
+
+# ---------------------------------------------------------------- inspect
+
+
+@snapshot.command(
+    "inspect",
+    examples=("depalmactl snapshot inspect lab.snap", "depalmactl snapshot inspect lab.snap -o json | jq .jobs"),
+)
+@click.argument("file", type=_FILE_OR_DIRECTORY, metavar="FILE")
+@click.pass_obj
+def inspect_command(session: CliSession, file: Path) -> None:
+    """Check a snapshot, and show what it contains.
+
+    This needs no cluster. It also reads automatic backups, and the snapshots in a master's `raft` directory. Given a
+    directory, it reads the newest one. The exit code is 1 if the snapshot is damaged.
+    """
+    from depalma.master.backup.choice import choose, is_backup
+    from depalma.master.backup.snapshot_inspection import inspect
+
+    if is_backup(file):
+        damage: list[str] = []
+        choice = choose(file, "", damage.append)
+        if choice.alternative:
+            session.warn(choice.alternative)
+        if damage:
+            raise failures.Failure(f"{'; '.join(damage)}. A restore would take {choice.path}", code="damaged")
+        value = {**_fields(inspect(choice.snapshot, choice.blobs, choice.blobs_on_hosts)), "file": str(choice.path)}
+    else:
+        value = _fields(inspect(file))
+    show_value(session, value, _lines(value), key="state_hash")
+
+
+@snapshot.command("ls", examples=("depalmactl snapshot ls /mnt/backup/depalma", "depalmactl snapshot ls ~/depalma/m1"))
+@click.argument("folder", type=click.Path(exists=True, file_okay=False, path_type=Path), metavar="DIR")
+@click.pass_obj
+def list_command(session: CliSession, folder: Path) -> None:
+    """List the backups in a directory, newest first.
+
+    Give `settings.backup_dir` or a master's directory. This needs no cluster.
+    """
+    from depalma.master.backup.choice import backups_in
+
+    rows = [
+        {
+            "saved_at": backup.saved_at,
+            "cluster": backup.cluster,
+            "master": backup.master,
+            "commands": backup.version,
+            "size_bytes": sum(backup.sizes.values()),
+            "has_failed": backup.has_failed,
+            "lacking_blobs": len(backup.lacking_blobs),
+            "lacks": [owner.name for owner in backup.lacks],
+            "file": str(path),
+        }
+        for path, backup in backups_in(folder, session.warn)
+    ]
+    show_rows(session, rows, _BACKUP_COLUMNS, key="file")
+
+
+def _fields(found: Inspection | RestoreResult) -> dict[str, Any]:
+    """Returns a result as plain values for `-o json`."""
+    from msgspec import to_builtins
+
+    value: dict[str, Any] = to_builtins(found)
+    return value
+
+
+def _lines(value: dict[str, Any]) -> list[tuple[str, object]]:
+    """Returns the lines that describe a snapshot to a human, given the fields of its `Inspection`."""
+    blobs = f"{value['blobs_named']} named, {value['blobs_included']} included ({size(value['blob_bytes'])})"
+    if value["only_on_hosts"]:
+        blobs += f"; lacks what was only on hosts: {listed(value['only_on_hosts'], limit=10)}"
+    return [
+        ("File", f"{value['file']} ({size(value['size_bytes'])})"),
+        ("Format", f"{value['format']}, written by release {value['release'] or 'of the first format'}"),
+        ("Cluster", value["cluster"] or "not said"),
+        ("Entry", f"{value['index']} of term {value['term']}, command {value['commands']}"),
+        ("Jobs", _counts(value["jobs"])),
+        ("Tasks", _counts(value["tasks"])),
+        ("Hosts", _counts(value["hosts"])),
+        ("Code index", value["code_index"]),
+        ("Blobs", blobs),
+        ("State hash", value["state_hash"]),
+        ("Checksums", "right"),
+    ]
+
+
+def _counts(counts: dict[str, int]) -> str:
+    """Formats counts by state with their total, such as `5: 2 queued, 3 running`."""
+    total = sum(counts.values())
+    return f"{total}: " + ", ".join(f"{number} {word}" for word, number in counts.items()) if total else "0"
+
+
+def _tell_blobs(session: CliSession, value: dict[str, Any]) -> None:
+    """Tells the user if the saved state refers to blobs that the file does not contain."""
+    missing = len(value["blobs_missing"])
+    if missing:
+        session.narrate(
+            f"{count(missing, 'blob')} that the state names {'is' if missing == 1 else 'are'} not in the file: "
+            "keep a copy of one master's directory `blobs`, or save with --blobs"
+        )
+
+
+# ---------------------------------------------------------------- restore
+
+
+@snapshot.command(
+    "restore",
+    examples=(
+        "depalmactl snapshot restore lab.snap -f lab.yaml            # all masters that are on this machine",
+        "depalmactl snapshot restore lab.snap -f lab.yaml --id m2    # one of them",
+        "depalmactl snapshot restore lab.snap -f lab.yaml --force    # what is there is moved aside",
+    ),
+)
+@click.argument("file", type=_FILE_OR_DIRECTORY, metavar="FILE")
+@click.option(
+    "-f",
+    "--file",
+    "cluster_file",
+    required=True,
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="Read this cluster file. It may have 1, 3 or 5 masters, regardless of the saved cluster.",
+)
+@click.option("--id", "ids", multiple=True, metavar="ID", help="Prepare only this master. May be repeated.")
+@click.option("--force", is_flag=True, help="If a master already has data, move it aside.")
+@click.pass_obj
+def restore_command(session: CliSession, file: Path, cluster_file: Path, ids: tuple[str, ...], force: bool) -> None:
+    """Prepare masters to start from a snapshot.
+
+    First stop all masters and agents, or a task could run twice. Then prepare every master from the same FILE before
+    you start any of them. Tasks that were running when the snapshot was saved run again.
+
+    FILE may also be an automatic backup, or a directory of them. `cluster restore` does all these steps over ssh.
+    """
+    from depalma.common import config
+    from depalma.master.backup.choice import choose, is_backup
+    from depalma.master.backup.master_directories import restore
+    from depalma.master.backup.restoring import restore_masters, restore_secrets
+
+    wanted = config.load(cluster_file)
+    chosen, elsewhere = _chosen(wanted, ids)
+    if is_backup(file):
+        choice = choose(file, wanted.cluster, session.warn)
+        if choice.alternative:
+            session.warn(choice.alternative)
+        file = choice.path
+        session.narrate(f"restoring {file}")
+        done = restore_masters(choice, wanted, chosen, session.warn, force=force)
+        if not (secrets := config.secrets_folder(cluster_file, wanted)).exists():
+            restore_secrets(choice, cluster_file, session.narrate)
+            if elsewhere:
+                session.narrate(f"copy {secrets} to the machines of {listed(elsewhere)} first")
+    else:
+        done = restore(file, wanted, chosen, force=force)
+    value = {**_fields(done), "elsewhere": elsewhere}
+    if session.structured:
+        show_value(session, value, [], key="index")
+    else:
+        show_rows(session, value["masters"], _MASTER_COLUMNS, key="id")
+    _advise(session, done, file, cluster_file, elsewhere)
+
+
+def _chosen(config: ClusterConfig, ids: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Returns the masters to prepare here, and those that have to be prepared on other machines."""
+    known = [master.id for master in config.masters]
+    for master_id in ids:
+        if master_id not in known:
+            raise failures.Failure(
+                f"no master {master_id!r} in the cluster file; there are: {listed(known)}",
+                exit_code=failures.NOT_FOUND,
+                code="unknown_master",
+            )
+    chosen = [master.id for master in config.masters if (master.id in ids if ids else is_here(master.host))]
+    if not chosen:
+        raise failures.Failure(
+            f"none of the masters' addresses is this machine's ({listed(master.host for master in config.masters)}); "
+            "say which one this is by --id",
+            code="not_here",
+        )
+    return chosen, [master_id for master_id in known if master_id not in chosen]
+
+
+def is_here(host: str) -> bool:
+    """Returns whether a name or address belongs to this machine, which is so if a socket can be bound to it."""
+    try:
+        family, kind, protocol, _, address = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)[0]
+        with socket.socket(family, kind, protocol) as probe:
+            probe.bind(address)
+    except OSError:
+        return False
+    return True
+
+
+def _advise(session: CliSession, done: RestoreResult, file: Path, cluster_file: Path, elsewhere: list[str]) -> None:
+    """Prints the result of a restore, which data it lacks, and what the user has to do next."""
+    session.narrate(
+        f"restored to entry {done.index} of term {done.term}; {count(done.requeued, 'task')} that ran will run again; "
+        f"new jobs begin with {done.next_job}"
+    )
+    missing = sorted({digest for master in done.masters for digest in master.blobs_missing})
+    if missing:
+        session.warn(
+            f"{count(len(missing), 'blob')} that the state names are in no directory here: "
+            "tasks that need them will wait or fail; copy `blobs` of an old master, or restore a file with blobs"
+        )
+    advise_on_hosts(session, done.only_on_hosts)
+    if elsewhere:
+        session.narrate(
+            f"before any master starts, prepare {listed(elsewhere)} too, each on its machine: "
+            f"depalmactl snapshot restore {file} -f {cluster_file} --id {elsewhere[0]}"
+        )
+    if not elsewhere:
+        session.narrate("start the masters, then the agents")

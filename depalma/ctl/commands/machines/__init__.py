@@ -1,0 +1,1 @@
+"""The commands about hosts, their groups, their GPUs and their load."""

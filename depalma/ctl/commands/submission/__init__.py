@@ -1,0 +1,1 @@
+"""The commands that submit jobs, or add tasks to them."""

@@ -1,0 +1,1 @@
+"""The commands that show jobs, their output, and what has happened."""

@@ -1,0 +1,143 @@
+"""Says in sentences what an action will do to jobs, and why it leaves others alone.
+
+A few jobs are described one by one, and more by their owners. The digest covers, for a few, each job and whether it
+has begun; for more, each owner and whether any of their jobs has. Jobs may drop out of many, but none may join them. So
+thousands of jobs that start and end all the time can still be cancelled, while one more job, or the first work that
+would be lost, is a change.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import islice
+
+from msgspec.structs import replace
+
+from depalma.common.event_loop import in_slices
+from depalma.master.api.context import Api
+from depalma.master.api.job_actions import DONE
+from depalma.master.api.previews import digest_of, with_bound
+from depalma.master.state.handlers.job_changes import was_cancelled
+from depalma.master.state.jobs import Job
+from depalma.master.state.queries.dependent_jobs import Dependent, after_cancelling, after_retrying
+from depalma.master.state.steps import Steps, batches
+from depalma.model.api.previews import Preview
+from depalma.model.data.each_file import lacks_tasks
+from depalma.model.text.amounts import counted
+from depalma.model.text.id_lists import ids_text
+
+FEW = 10
+_NAME_CHARACTERS = 60
+_PLURAL = {"is": "are", "has": "have", "was": "were"}
+_FATES = {
+    "cancelled": "will be cancelled too",
+    "cut": "will lose the tasks that wait for cancelled ones",
+    "freed": "may then start",
+    "revived": "will be back in the queue too",
+}
+
+
+async def preview_of(api: Api, action: str, jobs: Sequence[Job], obstacles: Mapping[int, str]) -> Preview:
+    """Returns the preview of an action that changes these jobs, and leaves those with `obstacles` alone."""
+    dependents: list[Dependent] = []
+    if jobs and action in ("cancel", "retry"):
+        dependents = await in_slices((after_cancelling if action == "cancel" else after_retrying)(api.state, jobs))
+    preview = await in_slices(_preview(action, jobs, dependents, obstacles))
+    # A job that was shown as a mere dependent must not be acted on itself.
+    numbers = [*(2 * job.id for job in jobs), *(2 * one.job.id + 1 for one in dependents)]
+    return replace(preview, digest=await asyncio.to_thread(with_bound, preview.digest, numbers))
+
+
+def _preview(
+    action: str, jobs: Sequence[Job], dependents: list[Dependent], obstacles: Mapping[int, str]
+) -> Steps[Preview]:
+    will, loses, matters = [], [], set[str]()
+    for group in (yield from groups_of(jobs)):
+        running, waiting, again, has_begun, lacks_some = 0, 0, 0, False, False
+        for batch in batches(group):
+            known = [job for job in batch if not lacks_tasks(job.spec)]  # In the others, one task stands for all.
+            lacks_some = lacks_some or len(known) < len(batch)
+            running += sum(len(job.running) for job in batch)
+            waiting += sum(job.queued for job in known)
+            again += sum(map(_tasks_to_retry, known)) if action == "retry" else 0
+            has_begun = has_begun or any(map(_has_begun, batch))
+            yield
+        counts = {"unsuccessful": again} if action == "retry" else {"running": running, "waiting": waiting}
+        counted_tasks = [counted(count, f"{word} task") for word, count in counts.items() if count]
+        tasks = " and ".join(counted_tasks + ["a task for each file"] * lacks_some)
+        will.append(f"{subject(group)} will be {DONE[action]}{tasks and f', with {tasks}'}.")
+        if action == "cancel" and running:
+            killed = counted(running, "running task")
+            loses.append(f"{killed} of {ids_named(job.id for job in group if job.running)} will be killed.")
+        has_begun = has_begun and action == "cancel"
+        matters.add(f"{group[0].id if len(jobs) <= FEW else group[0].spec.user} {has_begun}")
+    for fate, predicate in _FATES.items():
+        sources = {one.job.id: one.source for one in dependents if one.fate == fate}
+        for group in (yield from groups_of([one.job for one in dependents if one.fate == fate])):
+            awaited = ids_named({sources[job.id] for job in group})
+            verb = "depends" if len(group) == 1 else "depend"
+            (loses if fate in ("cancelled", "cut") else will).append(
+                f"{subject(group)} {verb} on {awaited}, and {predicate}."
+            )
+            matters.add(f"{group[0].id if len(sources) <= FEW else group[0].spec.user} {fate}")
+    ids = [*(job.id for job in jobs), *(one.job.id for one in dependents)]
+    will_not = refusals(DONE[action], obstacles)
+    return Preview(will=will, loses=loses, will_not=will_not, jobs=ids, digest=digest_of(action, matters))
+
+
+def _has_begun(job: Job) -> bool:
+    """Returns whether cancelling a job would lose work. A sweep may have nothing on a host between two tasks."""
+    return bool(job.running) or (job.total > 1 and job.started_at is not None)
+
+
+def _tasks_to_retry(job: Job) -> int:
+    tasks = job.counts()
+    return tasks.total - tasks.succeeded if was_cancelled(job) else tasks.failed + tasks.lost
+
+
+def groups_of(jobs: Sequence[Job]) -> Steps[list[list[Job]]]:
+    """Returns the jobs as the subjects of sentences: each alone if they are few, and else by their owners."""
+    if len(jobs) <= FEW:
+        return [[job] for job in jobs]
+    by_owner: dict[str, list[Job]] = {}
+    for job in jobs:
+        by_owner.setdefault(job.spec.user, []).append(job)
+        yield
+    return list(by_owner.values())
+
+
+def subject(jobs: Sequence[Job]) -> str:
+    """Returns `Job 3 (train) of ann` or `12 jobs of ann (4-14, 17)` for jobs of one owner."""
+    first = jobs[0].spec
+    owner = first.user or "the shared token"
+    if len(jobs) > 1:
+        return f"{len(jobs):,} jobs of {owner} ({_listed(job.id for job in jobs)})"
+    name = first.name[:_NAME_CHARACTERS] + "…" * (len(first.name) > _NAME_CHARACTERS)
+    return f"Job {jobs[0].id}{name and f' ({name})'} of {owner}"
+
+
+def ids_named(ids: Iterable[int]) -> str:
+    """Returns `job 3` or `jobs 4-14, 17`."""
+    listed = _listed(ids)
+    return f"job {listed}" if listed.isdigit() else f"jobs {listed}"
+
+
+def _listed(ids: Iterable[int]) -> str:
+    ranges = ids_text(sorted(ids)).split()
+    return ", ".join(ranges[:FEW]) + " and more" * (len(ranges) > FEW)
+
+
+def refusals(done: str, obstacles: Mapping[int, str]) -> list[str]:
+    """Returns a sentence for each obstacle, with the jobs that have it. `done` is a participle, such as `held`."""
+    by_reason: dict[str, list[int]] = {}
+    for job, why in obstacles.items():
+        by_reason.setdefault(why, []).append(job)
+    sentences = []
+    for why, ids in islice(by_reason.items(), FEW):
+        reason = re.sub(r"^it (\w+)", lambda it: f"they {_PLURAL.get(it[1], it[1])}", why) if len(ids) > 1 else why
+        sentences.append(f"{ids_named(ids).capitalize()} cannot be {done}: {reason}.")
+    if others := [job for ids in islice(by_reason.values(), FEW, None) for job in ids]:
+        sentences.append(f"{ids_named(others).capitalize()} cannot be {done} either; name one alone to learn why.")
+    return sentences

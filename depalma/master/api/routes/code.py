@@ -1,0 +1,263 @@
+"""/v1/code: the code log."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from operator import methodcaller
+
+from aiohttp import web
+
+from depalma.common.joining import is_signed
+from depalma.master.api.context import Api, now
+from depalma.master.api.previews import PREVIEW_QUERY, digest_of, previewed
+from depalma.master.api.problems import Problem, accepted, bad_field
+from depalma.master.api.request_parsing import BodyDecoder, idempotency_key, integer, query_choice, query_wait_s
+from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
+from depalma.master.api.schemas import (
+    CodeAdded,
+    CodeList,
+    CodeStatus,
+    CodeToAdd,
+    CommandToRun,
+    HostAcknowledgement,
+    HostAcknowledgements,
+    HostCode,
+    HostsToRetry,
+    Retried,
+    Rollback,
+)
+from depalma.master.api.submission import check_digest, require_blob
+from depalma.master.blobs.service import BlobService
+from depalma.master.leader.change_notifier import CODE, HOSTS
+from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.commands import AddCode
+from depalma.master.state.handlers.code import entry_to_restore
+from depalma.master.state.handlers.validation import name_problem
+from depalma.master.state.hosts import Host
+from depalma.master.state.queries.views import code_view
+from depalma.model import CodeView
+from depalma.model.api.previews import Preview
+from depalma.model.data.digests import is_chunked
+from depalma.model.software.code_tree import ARCHIVE_KINDS, COMMAND, CodeEntry, code_tree_at, command_digest
+
+_ADD, _ROLLBACK, _RUN, _RETRY = (
+    BodyDecoder(CodeToAdd),
+    BodyDecoder(Rollback),
+    BodyDecoder(CommandToRun),
+    BodyDecoder(HostsToRetry),
+)
+#: Far more than any requirements file that users write.
+_MAX_REQUIREMENTS_BYTES = 1024 * 1024
+
+
+async def add(api: Api, request: web.Request) -> web.StreamResponse:
+    """Appends an archive of code to the code log, the list of code changes that all hosts apply in order.
+
+    The blobs of the code and of its requirements must have been uploaded before.
+    """
+    wanted: CodeToAdd = await api.parsed(request, _ADD)
+    wrong = name_problem("name", wanted.name)
+    if wrong is not None:
+        raise Problem(wrong.code, wrong.message)
+    if wanted.kind not in ARCHIVE_KINDS:
+        raise bad_field("kind", wanted.kind, ", ".join(ARCHIVE_KINDS))
+    _check_by(wanted.by)
+    check_digest(wanted.digest, "digest")
+    size = await require_blob(wanted.digest, wanted.size_bytes, "digest", api.services.blobs)
+    if wanted.requirements:
+        check_digest(wanted.requirements, "requirements")
+        needs_bytes = await require_blob(wanted.requirements, 0, "requirements", api.services.blobs)
+        if needs_bytes > _MAX_REQUIREMENTS_BYTES:
+            raise bad_field("requirements", f"{needs_bytes} bytes", f"at most {_MAX_REQUIREMENTS_BYTES} bytes")
+    sha256, chunked = wanted.digest, ""
+    if is_chunked(wanted.digest):
+        # No host can work without the whole log, so the masters and their backups keep it even beyond their budget.
+        await api.services.blobs.fetch(wanted.digest)
+        await api.services.blobs.ensure_majority(wanted.digest)
+        sha256, chunked = await _sha256_of(api.services.blobs, wanted.digest), wanted.digest
+    key, values = idempotency_key(request), (wanted.name, wanted.kind, sha256, size, wanted.by, now())
+    return await _append(api, request, AddCode(key, *values, wanted.requirements, chunked=chunked))
+
+
+async def _sha256_of(blobs: BlobService, digest: str) -> str:
+    """Returns the SHA-256 of the bytes of a chunked blob. Errors: UnknownBlob, BadBlob."""
+    manifest = await blobs.read_chunked(digest, methodcaller("manifest", digest))
+    found = hashlib.sha256()
+    async for data in blobs.stream(manifest, 0, manifest.size_bytes):
+        await asyncio.to_thread(found.update, data)
+    return found.hexdigest()
+
+
+async def rollback(api: Api, request: web.Request) -> web.StreamResponse:
+    """Appends an entry to the code log that takes the code on all hosts back to what it was at an earlier entry."""
+    wanted: Rollback = await api.parsed(request, _ROLLBACK)
+    _check_by(wanted.by)
+    if wanted.index < 1:
+        raise bad_field("index", wanted.index, "1 to the newest code index")
+    command = AddCode(idempotency_key(request), "", "", "", 0, wanted.by, now(), rollback_of=wanted.index)
+
+    async def preview() -> Preview:
+        accepted(entry_to_restore(api.state, wanted.index))
+        return _preview_of_rollback(api.state, wanted.index)
+
+    if (answer := await previewed(api, request, preview, "add_code")) is not None:
+        return answer
+    return await _append(api, request, command)
+
+
+def _preview_of_rollback(state: ClusterState, index: int) -> Preview:
+    """Returns which names of the code log a rollback takes away, takes back or restores, and who has added them."""
+    present, then = state.code_in_force(), code_tree_at(state.code, index)
+    will = [f"A new entry makes all code what it was at entry {index}. Jobs that are already submitted keep theirs."]
+    loses = []
+    for name in sorted(present.keys() | then.keys()):
+        if name not in then:
+            loses.append(f"{name} ({_origin(present[name])}) goes, so new jobs cannot import it.")
+        elif name not in present:
+            will.append(f"{name} ({_origin(then[name])}) comes back.")
+        elif present[name].index != then[name].index:
+            loses.append(f"{name} ({_origin(present[name])}) goes back to {_origin(then[name])}.")
+    commands = [entry.index for entry in state.code[index:] if entry.kind == COMMAND]
+    will_not = [f"Commands are not undone (in the entries: {', '.join(map(str, commands))})."] * bool(commands)
+    return Preview(will=will, loses=loses, will_not=will_not, digest=digest_of(will, loses))
+
+
+def _origin(entry: CodeEntry) -> str:
+    return f"entry {entry.index} of {entry.added_by}" if entry.added_by else f"entry {entry.index}"
+
+
+async def run(api: Api, request: web.Request) -> web.StreamResponse:
+    """Appends an entry to the code log that makes every host run a command once, in order with the other entries."""
+    wanted: CommandToRun = await api.parsed(request, _RUN)
+    _check_by(wanted.by)
+    digest = command_digest(wanted.argv, wanted.timeout_s)
+    command = AddCode(
+        idempotency_key(request), "command", COMMAND, digest, 0, wanted.by, now(), "", wanted.argv, wanted.timeout_s
+    )
+    return await _append(api, request, command)
+
+
+async def _append(api: Api, request: web.Request, command: AddCode) -> web.StreamResponse:
+    """Commits a log command that adds an entry to the code log, and replies with the entry's index."""
+    applied = await api.execute(command)
+    assert isinstance(applied.value, int)
+    return api.reply(request, CodeAdded(applied.value), status=201, version=applied.version)
+
+
+async def retry(api: Api, request: web.Request) -> web.StreamResponse:
+    """Makes hosts that have failed to apply an entry of the code log try it again at once."""
+    wanted: HostsToRetry = await api.parsed(request, _RETRY)
+    for name in wanted.hosts:
+        if name not in api.state.hosts:
+            raise Problem("unknown_host", f"there is no host {name}")
+    await api.record("code.retry", ",".join(wanted.hosts))
+    asked = api.services.sessions.retry_code(set(wanted.hosts))
+    return api.reply(request, Retried(asked))
+
+
+async def listing(api: Api, request: web.Request) -> web.StreamResponse:
+    """Lists the code log, oldest first."""
+    state = api.state
+    return api.reply(request, CodeList([code_view(state, entry) for entry in state.code]))
+
+
+async def show(api: Api, request: web.Request) -> web.StreamResponse:
+    """Shows an entry of the code log. With `until=acknowledged`, waits until all live hosts have it or have failed."""
+    index = integer(request.match_info["index"], "code index", least=1)
+    _entry(api, index)
+    if query_choice(request, "until", ("acknowledged",)):
+        # Acknowledgements are few, so checking again at each change of a host is cheap.
+        await api.wait_until(lambda: _is_over(api, index), (CODE, HOSTS), query_wait_s(request))
+    return api.reply(request, code_view(api.state, _entry(api, index)))
+
+
+def _is_over(api: Api, index: int) -> bool:
+    """Returns whether every awaited host has applied the entry at this code index, or has failed at it."""
+    view = code_view(api.state, _entry(api, index))
+    return set(view.missing) <= view.failed.keys()
+
+
+async def acknowledgements(api: Api, request: web.Request) -> web.StreamResponse:
+    """Shows what each host has reported of applying an entry of the code log, and whether its signature is valid."""
+    index = integer(request.match_info["index"], "code index", least=1)
+    _entry(api, index)
+    found = []
+    for host in api.state.hosts.values():
+        done = host.runs.get(index)
+        acknowledgement = HostAcknowledgement(
+            host.name,
+            _signature(api, host, index),
+            done.exit_code if done is not None else None,
+            done.output if done is not None else "",
+        )
+        found.append(acknowledgement)
+    return api.reply(request, HostAcknowledgements(found))
+
+
+def _signature(api: Api, host: Host, index: int) -> str:
+    """Checks the signature with which a host has confirmed that it has the code as of this index of the code log.
+
+    Returns `valid`, `invalid`, or `none` if there is no such signature.
+    """
+    given = host.acknowledgements.get(index) if index <= host.code_index else None
+    if not given:
+        return "none"
+    permission = is_signed(
+        api.services.secrets, api.state.revocations, host.name, index, api.state.tree_digest(index), given
+    )
+    return "valid" if permission else "invalid"
+
+
+async def status(api: Api, request: web.Request) -> web.StreamResponse:
+    """Shows how far each host has applied the code log, why it lags, and whether its last confirmation is signed."""
+    state: ClusterState = api.state
+    newest = state.code_index
+    hosts = [
+        HostCode(
+            host.name,
+            host.shown_state,
+            host.code_index,
+            newest - host.code_index,
+            host.lag.reason if host.lag is not None else "",
+            host.lag.since if host.lag is not None else None,
+            _signature(api, host, host.code_index),
+        )
+        for host in state.hosts.values()
+    ]
+    return api.reply(request, CodeStatus(newest, hosts))
+
+
+def _check_by(by: str) -> None:
+    """Refuses an overlong `by`, the name that a request gives for its author."""
+    if len(by) > 200:
+        raise bad_field("by", by, "up to 200 characters")
+
+
+def _entry(api: Api, index: int) -> CodeEntry:
+    """Returns the entry of the code log at an index that counts from 1. Errors: Problem unknown_code."""
+    code = api.state.code
+    if index > len(code):
+        raise Problem("unknown_code", f"there is no code index {index}; the newest is {len(code)}")
+    return code[index - 1]
+
+
+ROUTES = (
+    Route("POST", "/v1/code", Permission.SUBMIT, add, Mode.WRITE, "Append to the code log", body=_ADD,
+          returns=CodeAdded, status=201),
+    Route("POST", "/v1/code/rollback", Permission.ADMIN, rollback, Mode.WRITE,
+          "Append an entry that restores an earlier code tree", query=PREVIEW_QUERY, body=_ROLLBACK,
+          returns=CodeAdded, status=201),
+    Route("POST", "/v1/code/run", Permission.ADMIN, run, Mode.WRITE, "Append a command that every host runs once",
+          body=_RUN, returns=CodeAdded, status=201),
+    Route("POST", "/v1/code/retry", Permission.ADMIN, retry, Mode.WRITE,
+          "Make hosts retry the entry at which they failed", body=_RETRY, returns=Retried),
+    Route("GET", "/v1/code", Permission.VIEW, listing, Mode.READ, "List the code log", query=READ_QUERY,
+          returns=CodeList),
+    Route("GET", "/v1/code/status", Permission.VIEW, status, Mode.READ, "Show every host's code index",
+          query=READ_QUERY, returns=CodeStatus),
+    Route("GET", "/v1/code/{index}", Permission.VIEW, show, Mode.READ,
+          "Show an entry, or wait until all live hosts have it", query=READ_QUERY | {"until"}, returns=CodeView),
+    Route("GET", "/v1/code/{index}/hosts", Permission.VIEW, acknowledgements, Mode.READ,
+          "Show each host's acknowledgement of an entry", query=READ_QUERY, returns=HostAcknowledgements),
+)  # fmt: skip

@@ -1,0 +1,282 @@
+"""/v1/data: data sets. Their contents are uploaded and downloaded as blobs."""
+
+from __future__ import annotations
+
+from aiohttp import web
+from msgspec import Struct
+from msgspec.structs import asdict, replace
+
+from depalma.common.blob_files.errors import BadBlob
+from depalma.master.api.caller import Caller
+from depalma.master.api.context import Api, now
+from depalma.master.api.job_data import check_reader, find_data_set
+from depalma.master.api.long_responses import within_one_poll
+from depalma.master.api.permissions import check_job, refusal
+from depalma.master.api.previews import PREVIEW_QUERY, digest_of, previewed
+from depalma.master.api.problems import Problem
+from depalma.master.api.request_parsing import BodyDecoder, idempotency_key, query_choice
+from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
+from depalma.master.api.schemas import Empty
+from depalma.master.api.submission import prepare_payload
+from depalma.master.blobs.service import BlobService
+from depalma.master.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, JobFiles, has_too_many_tasks, named_files_of
+from depalma.master.leader.job_packing import pack_tree, upload_tree
+from depalma.master.state.commands import Applied
+from depalma.master.state.commands.data_sets import AddDataSet, RemoveDataSet, SetDataSet
+from depalma.master.state.handlers.data_sets import data_set_problem
+from depalma.master.state.handlers.validation import name_problem
+from depalma.master.state.queue.awaited_ends import advice_on_parts, end_of
+from depalma.model import Dependency, JobSpec, Payload
+from depalma.model.api.previews import Preview
+from depalma.model.data.data_sets import DataSet, DataSetView
+from depalma.model.protocols.blobs import HOST_AWAY, NOT_PACKED, Packed
+from depalma.model.text.amounts import counted, size_text
+from depalma.model.text.id_lists import ids_text
+
+_PENDING = Packed(pending=True)
+
+
+class DataSetToAdd(Struct, frozen=True, forbid_unknown_fields=True):
+    name: str
+    tree: Payload
+    files: int = 0
+    size_bytes: int = 0
+
+
+class DataSetChange(Struct, frozen=True, forbid_unknown_fields=True):
+    readers: tuple[str, ...]  #: users, or `all`; they replace the present ones
+
+
+class JobToAdd(Struct, frozen=True, forbid_unknown_fields=True):
+    job: int
+    task: int | None = None  #: only the files of this task
+
+
+class JobAdded(Struct, frozen=True):
+    pending: bool = False  #: hosts are still at work: repeat the request
+    version: int = 0
+    files: int = 0
+    size_bytes: int = 0
+
+
+class VersionAdded(Struct, frozen=True):
+    version: int
+
+
+class DataSetRemoved(Struct, frozen=True, omit_defaults=True):
+    jobs: list[int] = []  #: these have its last version, which takes room until they are removed too
+
+
+class DataSetList(Struct, frozen=True):
+    data_sets: list[DataSetView]
+
+
+_ADD = BodyDecoder(DataSetToAdd)
+_ADD_JOB = BodyDecoder(JobToAdd)
+_CHANGE = BodyDecoder(DataSetChange)
+
+
+async def add(api: Api, request: web.Request) -> web.StreamResponse:
+    """Adds a data set, or its next version."""
+    applied = await _add(api, request, await api.parsed(request, _ADD))
+    assert isinstance(applied.value, int)
+    return api.reply(request, VersionAdded(applied.value), status=201, version=applied.version)
+
+
+async def _add(api: Api, request: web.Request, wanted: DataSetToAdd) -> Applied:
+    """Validates a data set, makes its tree durable, and commits it as the next version of its name."""
+    user = await _owner_to_change(api, wanted.name)
+    request_id = idempotency_key(request)
+    command = AddDataSet(request_id, wanted.name, user, wanted.tree, wanted.files, wanted.size_bytes, now())
+    wrong = data_set_problem(command)
+    if wrong is not None:
+        raise Problem(wrong.code, wrong.message)
+    tree = await prepare_payload(wanted.tree, "tree", api.services.blobs)
+    return await _execute_and_free(api, replace(command, tree=tree, at=now()))
+
+
+async def add_from_job(api: Api, request: web.Request) -> web.StreamResponse:
+    """Adds the files of a job or a task as a data set, or as its next version.
+
+    Repeat the request while the answer is `pending`.
+    """
+    wanted: JobToAdd = await api.parsed(request, _ADD_JOB)
+    name = request.match_info["name"]
+    await _check_can_add(api, name)
+    files = await _files_to_add(api, wanted.job, wanted.task)
+    try:
+        tree = await _store_data_set(api.services.blobs, files, api.caller)
+    except BadBlob as error:
+        raise Problem(error.code, f"the files of job {wanted.job} cannot be stored: {error}") from error
+    if tree.pending:
+        return api.reply(request, JobAdded(pending=True), status=202)
+    applied = await _add(api, request, DataSetToAdd(name, Payload(digest=tree.digest), tree.files, tree.files_bytes))
+    assert isinstance(applied.value, int)
+    added = JobAdded(version=applied.value, files=tree.files, size_bytes=tree.files_bytes)
+    return api.reply(request, added, status=201, version=applied.version)
+
+
+async def _files_to_add(api: Api, job_id: int, task: int | None) -> JobFiles:
+    """Returns the named outputs of a job or task, or else all its files. Errors: Problem."""
+    job = api.state.jobs.get(job_id)
+    if job is None:
+        raise Problem("unknown_job", f"there is no job {job_id}, or its files are no longer kept")
+    check_job(api.caller, Permission.OUTPUT, job)
+    if job.removed:
+        raise Problem("job_removed", f"the files of job {job_id} were removed")
+    if task is not None and not job.has(task):
+        raise Problem("unknown_task", job.no_such_task(task))
+    source, end = Dependency(job_id, task=task).source, end_of(job, task)
+    if end != "succeeded":
+        why = f"{source} has not succeeded ({end or job.state()}), so its files may be incomplete"
+        raise Problem("rejected", why + advice_on_parts(job)) if end else Problem("not_finished", why)
+    if has_too_many_tasks(job, task):
+        raise Problem("rejected", f"a data set can have the files of at most {MAX_SOURCE_TASKS:,} tasks")
+    files = await named_files_of(api.services.blobs, job, task, everything=False)
+    if not files:
+        raise Problem("rejected", f"{source} {NO_FILES}")
+    return files
+
+
+async def _check_can_add(api: Api, name: str) -> None:
+    """Refuses early what adding a data set would refuse: a bad name, or another's name."""
+    if wrong := name_problem("name", name):
+        raise Problem(wrong.code, wrong.message)
+    await _owner_to_change(api, name)
+
+
+async def listing(api: Api, request: web.Request) -> web.StreamResponse:
+    """Lists the data sets, by name."""
+    version = api.state.version
+    data_sets = sorted(api.state.data_sets.values(), key=lambda data_set: data_set.name)
+    rows = await api.rows(request, (_view(api, data_set) for data_set in data_sets))
+    return api.reply(request, DataSetList(rows), version=version)
+
+
+async def show(api: Api, request: web.Request) -> web.StreamResponse:
+    """Shows a data set to somebody who may read it. With `intent=add`, refuses what adding it would refuse."""
+    name = request.match_info["name"]
+    if query_choice(request, "intent", ("add",)):
+        await _check_can_add(api, name)
+    data_set = find_data_set(api.state, name)
+    check_reader(api, data_set)
+    return api.reply(request, _view(api, data_set))
+
+
+async def change(api: Api, request: web.Request) -> web.StreamResponse:
+    """Replaces the readers of a data set."""
+    wanted: DataSetChange = await api.parsed(request, _CHANGE)
+    name = request.match_info["name"]
+    user = await _owner_to_change(api, name)
+    applied = await api.execute(SetDataSet(idempotency_key(request), name, user, wanted.readers, now()))
+    return api.reply(request, Empty(), version=applied.version)
+
+
+async def remove(api: Api, request: web.Request) -> web.StreamResponse:
+    """Removes a data set. Jobs keep the version that they read, and the reply lists those that have the last one."""
+    name = request.match_info["name"]
+    user = await _owner_to_change(api, name)
+
+    async def preview() -> Preview:
+        return _preview_of_removal(api, find_data_set(api.state, name))
+
+    if (answer := await previewed(api, request, preview, "data.remove")) is not None:
+        return answer
+    removed = api.state.data_sets.get(name)
+    applied = await _execute_and_free(api, RemoveDataSet(idempotency_key(request), name, user, now()))
+    jobs = api.services.blobs.referenced.jobs(removed.tree.digest) if removed else []
+    return api.reply(request, DataSetRemoved(sorted(job.id for job in jobs)), version=applied.version)
+
+
+def _preview_of_removal(api: Api, data_set: DataSet) -> Preview:
+    """Returns which version goes, who can no longer use it, and what keeps its files."""
+    state, name = api.state, data_set.name
+
+    def uses_it(spec: JobSpec) -> bool:
+        versions = (*spec.data, spec.each_file and spec.each_file.data)
+        return any(used and used.tree == data_set.tree for used in versions)
+
+    owner, size = data_set.user or "the shared token", size_text(data_set.size_bytes)
+    loses = [f"Version {data_set.version} of {owner}'s {name} goes, with {counted(data_set.files, 'file')} ({size})."]
+    if data_set.readers:
+        loses.append(f"Its readers lose it too: {', '.join(data_set.readers)}.")
+    will_not = []
+    if jobs := [job.id for job in state.jobs.values() if uses_it(job.spec) and not job.removed]:
+        will_not.append(f"Its jobs keep this version, which takes room until they are removed (ids: {ids_text(jobs)}).")
+    if schedules := [schedule.name for schedule in state.schedules.values() if uses_it(schedule.spec)]:
+        will_not.append(f"These schedules go on with this version: {', '.join(schedules)}.")
+    return Preview(loses=loses, will_not=will_not, digest=digest_of(data_set))
+
+
+async def _execute_and_free(api: Api, command: AddDataSet | RemoveDataSet) -> Applied:
+    """Commits a log command, and frees the former version of its data set unless something still needs it."""
+    blobs, former = api.services.blobs, api.state.data_sets.get(command.name)
+    applied = await api.execute(command)
+    if former is not None:
+        blobs.referenced.short_lived.add(former.tree.digest)
+        await blobs.freeing.free_now()
+    return applied
+
+
+async def _owner_to_change(api: Api, name: str) -> str:
+    """Returns the user who owns a data set, or will own a new one.
+
+    Errors: Problem not_authorised if the caller may not change it.
+    """
+    await api.services.barrier()
+    caller, data_set = api.caller, api.state.data_sets.get(name)
+    if data_set is None:
+        return "" if caller.claims_names else caller.name
+    if not caller.is_owner(data_set.user):
+        raise refusal(f"data set {name} is not yours, so you may not change it; ask its user or an administrator")
+    return data_set.user
+
+
+def _view(api: Api, data_set: DataSet) -> DataSetView:
+    """Returns a data set with the hosts that have it. Its tree is hidden from callers who may not read it."""
+    hosts = []
+    if api.leads:
+        locations = api.services.sessions.orders.data_locations
+        hosts = [host for host in api.state.hosts if data_set.tree.digest in locations.of(host)]
+    view = DataSetView(**asdict(data_set), hosts=tuple(sorted(hosts)))
+    return view if api.caller.reads_data(data_set.user, data_set.readers) else replace(view, tree=Payload())
+
+
+async def _store_data_set(blobs: BlobService, files: JobFiles, caller: Caller) -> Packed:
+    """Packs a job's files into a tree, and stores that as if the caller had uploaded it.
+
+    Callers repeat the call while its result is pending. Errors: BadBlob, with FILES_GONE if a later try cannot help.
+    """
+    try:
+        packed = await pack_tree(blobs.hosts, files)
+        if packed is None:
+            return _PENDING
+        tree = packed.tree
+        if not await blobs.admission.admit_upload(caller, tree.digest, tree.size_bytes):
+            await within_one_poll(blobs.copies.ensure(tree.digest, tree.size_bytes))  # The masters' share is used up.
+        elif not await upload_tree(blobs.hosts, packed):
+            return _PENDING
+    except TimeoutError:
+        return _PENDING
+    except BadBlob as error:
+        if error.code == HOST_AWAY:
+            raise BadBlob(str(error), code=NOT_PACKED) from error
+        raise
+    await blobs.readers.note_upload(caller, tree.digest)
+    return tree
+
+
+ROUTES = (
+    Route("POST", "/v1/data", Permission.SUBMIT, add, Mode.WRITE, "Add a data set, or a version of your own",
+          body=_ADD, returns=VersionAdded, status=201),
+    Route("POST", "/v1/data/{name}/from-job", Permission.SUBMIT, add_from_job, Mode.WRITE,
+          "Add the files of a job as a data set", body=_ADD_JOB, returns=JobAdded, status=201, other_statuses=(202,)),
+    Route("GET", "/v1/data", Permission.VIEW, listing, Mode.READ, "List data sets", query=READ_QUERY,
+          returns=DataSetList),
+    Route("GET", "/v1/data/{name}", Permission.SUBMIT, show, Mode.READ, "Show a data set that you may read",
+          query=READ_QUERY | {"intent"}, returns=DataSetView),
+    Route("PATCH", "/v1/data/{name}", Permission.SUBMIT, change, Mode.WRITE, "Set who reads a data set of your own",
+          body=_CHANGE, returns=Empty),
+    Route("DELETE", "/v1/data/{name}", Permission.SUBMIT, remove, Mode.WRITE, "Remove a data set of your own",
+          query=PREVIEW_QUERY, returns=DataSetRemoved),
+)  # fmt: skip

@@ -1,0 +1,316 @@
+"""/v1/jobs: submit jobs, show them, and wait for them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+from aiohttp import web
+from msgspec.structs import replace
+
+from depalma.master.api.context import Api, now
+from depalma.master.api.job_actions import with_actions
+from depalma.master.api.job_pinning import with_pinned_image, with_settled_directories
+from depalma.master.api.permissions import check_job, permitted_spec
+from depalma.master.api.problems import Problem, bad_field, shown
+from depalma.master.api.request_parsing import BodyDecoder, idempotency_key, integer, query_choice, query_wait_s
+from depalma.master.api.reuse_forecasts import forecasts, reuse_lines
+from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
+from depalma.master.api.routes.archived_jobs import ForgottenJob, archive_line, archived_view, or_archived
+from depalma.master.api.routes.storage import hosted_blobs_of
+from depalma.master.api.schemas import (
+    Empty,
+    Explanation,
+    JobCreated,
+    TasksAdded,
+    TasksToAdd,
+    WorkersEnded,
+    WorkersToEnd,
+)
+from depalma.master.api.submission import check_spec, prepare_command, prepare_items, prepare_spec
+from depalma.master.api.views.function_jobs import function_jobs
+from depalma.master.api.views.job_details import lifetimes_of, with_details
+from depalma.master.leader.dry_run import trial_in_steps
+from depalma.master.leader.shared_directories import choose_directory
+from depalma.master.leader.task_failures import with_failures
+from depalma.master.scheduler.candidates import busy_lines
+from depalma.master.scheduler.forecast import start_lines
+from depalma.master.scheduler.preemption import ending_lines
+from depalma.master.state.commands import AddTasks, CloseJob, SubmitJob
+from depalma.master.state.handlers.readers import readers_problem
+from depalma.master.state.jobs import Job
+from depalma.master.state.queries.deadlocks import deadlock_of
+from depalma.master.state.queries.explanation import why as explain_waiting
+from depalma.master.state.queries.never_starts import never_warnings
+from depalma.master.state.queries.placement_reasons import explain
+from depalma.master.state.queries.views import job_view
+from depalma.master.state.queue.dependencies import jobs_after_problem
+from depalma.master.state.steps import at_once
+from depalma.model import JobSpec, JobView
+from depalma.model.api.cluster_views import TrialView
+from depalma.model.api.quotes import Quotes
+from depalma.model.data.submit_directory import DirectoryChoice, statement_of
+from depalma.model.jobs import may_get_gpus
+from depalma.model.output.advice import advice_for
+from depalma.model.protocols.results import SESSION_HEADER
+from depalma.model.submission.job_names import is_job_name
+from depalma.model.submission.reuse import ReuseForecast
+from depalma.upgrades.stored_names import spec_as_stored
+
+_SPEC = BodyDecoder(JobSpec)
+_ADD = BodyDecoder(TasksToAdd)
+_END_WORKERS = BodyDecoder(WorkersToEnd)
+
+
+def find_job(api: Api, text: str) -> Job:
+    """Returns the job with an id, or the caller's newest for `last` or for a name.
+
+    Errors: Problem unknown_job, bad_field; ForgottenJob.
+    """
+    jobs = api.state.jobs
+    if text == "last":
+        if (last := api.access.last_job()) is None:
+            raise Problem("unknown_job", f"last: there is no job {'of yours ' if jobs else ''}yet")
+        return last
+    if is_job_name(text):
+        if (named := api.access.job_named(text)) is None:
+            raise Problem("unknown_job", f"you have no job named {shown(text)}")
+        return named
+    job_id = integer(text, "job", least=1)
+    job = jobs.get(job_id)
+    if job is None:
+        raise (
+            ForgottenJob(job_id) if job_id < api.state.next_job else Problem("unknown_job", f"there is no job {job_id}")
+        )
+    return job
+
+
+async def _id_in_path(api: Api, request: web.Request) -> int:
+    """Returns the id of the job in the path, which may be given by its name.
+
+    A numeric id is not looked up: the log command that uses it refuses an unknown job.
+    """
+    text = request.match_info["job"]
+    if not is_job_name(text):
+        return integer(text, "job", least=1)
+    await api.services.barrier()
+    return find_job(api, text).id
+
+
+async def submit(api: Api, request: web.Request) -> web.StreamResponse:
+    """Submits a job. Its `kind` is `command`, with `argv` or `line`, or `function`."""
+    return await submit_spec(api, request, await api.parsed(request, _SPEC))
+
+
+async def submit_spec(
+    api: Api, request: web.Request, spec: JobSpec, note: str = "", warning: str = "", *, is_copy: bool = False
+) -> web.StreamResponse:
+    """Submits a job, and replies with its id, a note and any warnings."""
+    job_id, version = await create(api, spec, idempotency_key(request), request.headers.get(SESSION_HEADER, ""))
+    headers = {"Location": f"/v1/jobs/{job_id}"}
+    never_starts = at_once(never_warnings(api.state, [job_id]))
+    warning = "; ".join(filter(None, (*never_starts, warning)))
+    created = JobCreated(job_id, warning, note, function_jobs(api, [job_id]) if is_copy else [])
+    if (is_copy or spec.submit_directory is not None) and (job := api.state.jobs.get(job_id)):
+        lacks = job.spec.submit_directory is not None and job.spec.submit_directory.is_shared is False
+        created = replace(created, directory=statement_of(job.spec), lacks_directory=lacks)
+    return api.reply(request, created, status=201, version=version, headers=headers)
+
+
+async def create(api: Api, spec: JobSpec, request_id: str, session: str) -> tuple[int, int]:
+    """Submits a job for the caller. Returns its id, and the version of the state that has it.
+
+    With a `session`, the job is added to that client session's result stream.
+    """
+    spec = await prepare_spec(await with_pinned_image(api, spec), api.services.blobs)
+    if spec.submit_directory is not None:
+        (spec,) = await with_settled_directories(api, [spec])
+    applied = await api.execute(SubmitJob(request_id, spec, now()))
+    assert isinstance(applied.value, int)
+    if session:
+        api.streams.attach(session, applied.value)
+    return applied.value, applied.version
+
+
+async def directory_for(api: Api, request: web.Request) -> web.StreamResponse:
+    """Asks the hosts that could run a job whether they share its `submit_directory`. Nothing is submitted.
+
+    If the answer has `is_shared`, add its `hosts` to the `submit_directory`, and submit the job with that path as
+    `cwd`. Otherwise leave both out. A command needs no such request: submit it with the `submit_directory` and no
+    `cwd`.
+    """
+    spec = permitted_spec(await api.parsed(request, _SPEC), api.caller, request)
+    check_spec(spec)
+    if spec.submit_directory is None or not spec.submit_directory.path.startswith("/"):
+        raise Problem("bad_field", "submit_directory: an absolute path is needed, with its inode and changed_at")
+    await api.services.barrier()
+    spec, queries = spec_as_stored(spec, api.state), api.services.sessions.queries
+    assert spec.submit_directory is not None
+    user = spec.user if api.caller.proven else ""
+    return api.reply(request, await choose_directory(api.state, queries, spec, spec.submit_directory, user))
+
+
+async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
+    """Predicts where and when a job would start, without submitting it."""
+    return await try_spec(api, request, await api.parsed(request, _SPEC))
+
+
+async def planned_job(api: Api, request: web.Request, spec: JobSpec) -> tuple[JobSpec, ReuseForecast | None]:
+    """Checks a spec like a submission. Returns it as it would be stored but without reused tasks, and what is reused.
+
+    Errors: those of the submission.
+    """
+    spec = await prepare_command(permitted_spec(spec, api.caller, request))
+    check_spec(spec)
+    if not -1 <= spec.code_index <= api.state.code_index:
+        raise bad_field("code_index", spec.code_index, f"-1 (newest) to {api.state.code_index}")
+    services = api.services
+    (spec,) = await with_settled_directories(api, [spec])
+    reuse = None
+    if spec.reuse:
+        (reuse,) = await forecasts(api, (await prepare_spec(await with_pinned_image(api, spec), services.blobs),))
+        spec = replace(spec, reuse=False)
+        if reuse.reused and reuse.tasks == spec.count > 1:
+            # Only the others need a host, and a forecast of their start asks only how many they are.
+            left = max(spec.count - reuse.reused, spec.gang, 1)
+            spec = replace(spec, count=left, indices=spec.indices[:left], arguments=None, columns=None, each_file=None)
+    await services.barrier()
+    command = await api.tried(SubmitJob(idempotency_key(request), spec, now()))
+    assert isinstance(command, SubmitJob)
+    if wrong := jobs_after_problem(api.state, command.spec) or readers_problem(api.state, command.spec.readers):
+        raise Problem(wrong.code, wrong.message)
+    return command.spec, reuse
+
+
+async def try_spec(
+    api: Api, request: web.Request, spec: JobSpec, notes: Sequence[str] = (), command_line: str = ""
+) -> web.StreamResponse:
+    """Checks a spec like a submission, and replies with where and when the job would start. Nothing is submitted."""
+    services = api.services
+    spec, reuse = await planned_job(api, request, spec)
+    quotes = Quotes(job=True, code_log=api.caller.reads_all)
+    work = trial_in_steps(
+        api.state, services.free_capacity(), services.rates.mean_s, spec, now(), quotes, is_personal=api.caller.proven
+    )
+    trial = await services.compute(work)
+    if reuse is not None:
+        trial = replace(trial, tasks=reuse.tasks or trial.tasks, reuse=reuse)
+    lines = [*trial.lines, *filter(None, notes)]
+    if spec.submit_directory is not None and (statement := statement_of(spec)):
+        lines.append(f"It {statement}.")
+    if spec.image is not None and not spec.image.platforms and may_get_gpus(spec):
+        lines.append("The image has not been read, so this forecast does not know which GPU driver it needs.")
+    return api.reply(request, replace(trial, lines=tuple(lines), command_line=command_line))
+
+
+async def show(api: Api, request: web.Request) -> web.StreamResponse:
+    """Shows a job. With `until=started` or `until=final`, waits for that first, for up to `wait`."""
+    job_id = find_job(api, request.match_info["job"]).id
+    until = query_choice(request, "until", ("final", "started"))
+    if until:
+
+        def ready() -> bool:
+            job = api.state.jobs.get(job_id)
+            return job is None or job.is_final or (until == "started" and job.started_at is not None)
+
+        await api.wait_until(ready, (("job", job_id),), query_wait_s(request))
+    job = find_job(api, str(job_id))
+    view, version = job_view(api.state, job, api.caller.quotes(job)), api.state.version
+    if not until or job.is_final:  # Clients keep the final view, and do not ask again.
+        view = await with_details(api, request, job, view)
+    if not until:
+        lifetimes = lifetimes_of(job, api.services.config.settings, now())
+        view = replace(view, kept_on_hosts=await hosted_blobs_of(api, job.id), lifetimes=lifetimes)
+        (view,) = await with_actions(api, [view])
+    (view,) = await with_failures(api.state, api.services.blobs, [view])
+    if view.failure is not None:
+        view = replace(view, advice=advice_for(msgspec.to_builtins(view)))
+    return api.reply(request, view, version=version)
+
+
+async def show_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
+    """Shows a job that the state has forgotten."""
+    (view,) = await with_actions(api, [archived_view(api, job)])
+    return api.reply(request, await with_details(api, request, job, view))
+
+
+async def add_tasks(api: Api, request: web.Request) -> web.StreamResponse:
+    """Adds tasks to an open job. Their `arguments` are packed as by `depalma.items.pack`."""
+    job_id = await _id_in_path(api, request)
+    added: TasksToAdd = await api.parsed(request, _ADD)
+    first, version = await add_to(api, job_id, added, idempotency_key(request))
+    return api.reply(request, TasksAdded(first), version=version)
+
+
+async def add_to(api: Api, job_id: int, added: TasksToAdd, request_id: str) -> tuple[int, int]:
+    """Adds tasks to an open job. Returns the index of the first, and the version of the state that has them.
+
+    `Api.execute` checks that the caller owns the job.
+    """
+    arguments = await prepare_items(added.arguments, added.count, api.services.blobs)
+    applied = await api.execute(AddTasks(request_id, job_id, arguments, added.count, now(), added.sources))
+    assert isinstance(applied.value, int)
+    return applied.value, applied.version
+
+
+async def close(api: Api, request: web.Request) -> web.StreamResponse:
+    """Closes an open job: it gets no more tasks."""
+    job_id = await _id_in_path(api, request)
+    applied = await api.execute(CloseJob(idempotency_key(request), job_id, now()))
+    return api.reply(request, Empty(), version=applied.version)
+
+
+async def end_workers(api: Api, request: web.Request) -> web.StreamResponse:
+    """Ends the idle workers of the executor, map or client that this job belongs to, and waits until they have exited.
+
+    Replies with a line for each host on which they may not have exited cleanly.
+    """
+    wanted: WorkersToEnd = await api.parsed(request, _END_WORKERS)
+    await api.services.barrier()
+    job = find_job(api, request.match_info["job"])
+    check_job(api.caller, Permission.CONTROL, job)
+    lines, has_killed = await api.services.sessions.queries.end_workers(job, wanted.hosts, kill_late=wanted.kill_late)
+    return api.reply(request, WorkersEnded(lines, has_killed))
+
+
+async def why(api: Api, request: web.Request) -> web.StreamResponse:
+    """Explains the state of a job: what it waits for, or how it ended."""
+    job = find_job(api, request.match_info["job"])
+    quotes = api.caller.quotes(job)
+    lines = explain_waiting(api.state, job, None, quotes)
+    services = api.services
+    if (capacity := services.free_capacity()) and job.queued and not job.is_final:  # what only the leader knows
+        lines += busy_lines(capacity) if job.ready else ()
+        lines[2:2] = start_lines(api.state, capacity, services.rates.mean_s, job, now())
+    if job.queued and (paused := services.sessions.review.pause_reason(job.id, quotes)):
+        lines.insert(1, paused)
+    lines[1:1] = ending_lines(api.state, job, None, services.sessions.why_ending)
+    deadlock = deadlock_of(api.state, job)
+    reuse = await reuse_lines(api, job)
+    return api.reply(request, Explanation([*reuse, *lines], deadlock, reuse))
+
+
+async def why_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
+    """Explains how a forgotten job ended."""
+    lines = explain(api.state, job, None, api.caller.quotes(job))
+    return api.reply(request, Explanation([*lines, archive_line(api, job)]))
+
+
+ROUTES = (
+    Route("POST", "/v1/jobs", Permission.SUBMIT, submit, Mode.WRITE, "Submit a job", body=_SPEC, returns=JobCreated,
+          status=201),
+    Route("POST", "/v1/trials", Permission.SUBMIT, dry_run, Mode.WRITE, "Predict where and when a job would start",
+          body=_SPEC, returns=TrialView),
+    Route("POST", "/v1/directory-choices", Permission.SUBMIT, directory_for, Mode.WRITE,
+          "Ask whether a job can run in its caller's directory", body=_SPEC, returns=DirectoryChoice),
+    Route("GET", "/v1/jobs/{job}", Permission.VIEW, or_archived(show, show_archived), Mode.READ,
+          "Show a job, or wait for it", query=READ_QUERY | {"until"}, returns=JobView),
+    Route("POST", "/v1/jobs/{job}/tasks", Permission.ENTER, add_tasks, Mode.WRITE, "Add tasks to an open job",
+          body=_ADD, returns=TasksAdded),
+    Route("POST", "/v1/jobs/{job}/close", Permission.CONTROL, close, Mode.WRITE,
+          "Close an open job: it gets no more tasks", returns=Empty),
+    Route("POST", "/v1/jobs/{job}/end-workers", Permission.CONTROL, end_workers, Mode.WRITE,
+          "Wait until the workers of an executor or a client have exited", body=_END_WORKERS, returns=WorkersEnded),
+    Route("GET", "/v1/jobs/{job}/explain", Permission.VIEW, or_archived(why, why_archived), Mode.READ,
+          "Explain the state of a job", query=READ_QUERY, returns=Explanation),
+)  # fmt: skip

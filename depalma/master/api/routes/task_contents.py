@@ -1,0 +1,74 @@
+"""/v1/jobs/{id}/contents: the short results and outputs of many ended tasks in one answer.
+
+A request for each task would take minutes for a large map. This route gives only what this master has whole, and
+promises nothing: for all that it leaves out, the routes of single tasks ask hosts, wait, and explain what is missing.
+"""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from depalma.common.event_loop import Slices
+from depalma.master.api.context import Api
+from depalma.master.api.problems import bad_field
+from depalma.master.api.request_parsing import integer, query_choice
+from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
+from depalma.master.api.routes.jobs import find_job
+from depalma.master.blobs.service import BadBlob, UnknownBlob
+from depalma.master.state.completions import FinishedTask
+from depalma.model.api.job_views import MAX_CONTENTS, JobContents, TaskContents
+from depalma.model.output.tail import unpack
+
+#: An answer takes no further task once it has so many bytes.
+_MOST_BYTES = 4 * 1024 * 1024
+
+
+async def contents(api: Api, request: web.Request) -> web.StreamResponse:
+    """Returns the results or the outputs of those tasks in `tasks=0,1,7` that have short ones."""
+    job = find_job(api, request.match_info["job"])
+    wants_results = query_choice(request, "of", ("result", "output"), "result") == "result"
+    texts = request.query["tasks"].split(",") if "tasks" in request.query else []
+    if len(texts) > MAX_CONTENTS:
+        raise bad_field("tasks", f"{len(texts)} indices", f"up to {MAX_CONTENTS}")
+    indices = [integer(text, "tasks") for text in texts]
+    ended = {index: done for index in indices if job.has(index) and (done := job.outcome(index))}
+    found, room_bytes, slices = [], _MOST_BYTES, Slices()
+    for index, done in ended.items() if not (wants_results and job.removed) else ():
+        if one := _result(index, done) if wants_results else await _output(api, index, done):
+            found.append(one)
+            if (room_bytes := room_bytes - sum(len(data or b"") for data in (one.result, one.stdout, one.stderr))) <= 0:
+                break
+        await slices.pause_if_due()
+    return api.reply(request, JobContents(found))
+
+
+def _result(index: int, done: FinishedTask) -> TaskContents | None:
+    """Returns a task's result, unless that is a blob."""
+    return TaskContents(index, done.attempt, done.result.inline) if done.result and not done.result.digest else None
+
+
+async def _output(api: Api, index: int, done: FinishedTask) -> TaskContents | None:
+    """Returns those streams of a task whose tails are all of them."""
+    blobs, found = api.services.blobs, done.tail
+    if found is None:  # Only a task that has ended by itself is known to have printed nothing.
+        has_reported = done.host and done.state in ("succeeded", "failed")
+        return TaskContents(index, done.attempt, stdout=b"", stderr=b"") if has_reported else None
+    if not (found.inline or (found.digest and blobs.has(found.digest))):
+        return None
+    try:
+        tail = unpack(found.inline or await blobs.item(found.digest, found.item))
+    except UnknownBlob, BadBlob, ValueError, IndexError, OSError:
+        return None
+
+    def whole(stream: str) -> bytes | None:
+        data, begin = tail.of(stream)
+        # Output that was cut has exactly the size of the limit, and only its host tells of the gap.
+        return None if begin or len(data) >= api.services.config.settings.output_limit_bytes else data
+
+    return TaskContents(index, done.attempt, stdout=whole("stdout"), stderr=whole("stderr"))
+
+
+ROUTES = (
+    Route("GET", "/v1/jobs/{job}/contents", Permission.OUTPUT, contents, Mode.READ,
+          "Read the short results or outputs of many tasks", query=READ_QUERY | {"tasks", "of"}, returns=JobContents),
+)  # fmt: skip

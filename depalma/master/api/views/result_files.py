@@ -1,0 +1,185 @@
+"""/v1/jobs/{job}/files, /v1/tasks/{task}/files and /file: what the cluster keeps of ended tasks, file by file.
+
+These are the files of `result --output` without those that only a host has, which /left-files hands out.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import posixpath
+from collections.abc import Generator, Iterator
+from functools import lru_cache
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import unquote_to_bytes
+
+from aiohttp import web
+from msgspec.structs import replace
+
+from depalma.common.blob_files.errors import BadBlob
+from depalma.common.event_loop import in_slices
+from depalma.common.files import archive, names, task_files
+from depalma.errors import ArchiveError
+from depalma.master.api.context import Api
+from depalma.master.api.problems import Problem, shown
+from depalma.master.api.request_parsing import MAX_INTEGER, query_integer
+from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
+from depalma.master.api.routes.leftover_files import left_index
+from depalma.master.api.routes.tasks import files_names, find_task
+from depalma.master.api.views.caches import CACHES
+from depalma.master.api.views.parameters import with_job
+from depalma.master.leader.job_outputs import files_of
+from depalma.master.state.jobs import Job
+from depalma.master.state.task_states import QUEUED
+from depalma.model.api.job_views import JobFiles, ResultFile, TaskFiles, TaskOutputs
+from depalma.model.data.checkpoints import OUTPUTS_DIRECTORY
+
+MAX_FILES = 1_000
+#: To find a name, all files before it have to be unpacked. A listing stops after so many bytes.
+MAX_LISTED_BYTES = 1024**3
+
+
+class _Packed(NamedTuple):
+    """The stored files of a task."""
+
+    archive: bytes | Path
+    directory: str  #: where the task has written them
+    outdated: frozenset[str]  #: the paths of which its host has a newer state
+
+    def files(self) -> Iterator[tuple[str, str, int, Iterator[bytes]]]:
+        """Yields the escaped path, link target, size and contents of each file or link. Errors: ArchiveError."""
+        for name, link, size_bytes, chunks in archive.files_and_links_in(self.archive, task_files.LIMITS):
+            path = posixpath.normpath(f"{self.directory}/{name}")
+            if path not in self.outdated and not name.startswith(f"{OUTPUTS_DIRECTORY}/"):
+                target = link and posixpath.normpath(f"{self.directory}/{link}")
+                yield names.escaped(path), names.escaped(target), size_bytes, chunks
+
+
+@with_job
+async def of_job(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
+    """Lists the tasks of a job that have left files."""
+    after, limit = (
+        query_integer(request, "after", -1, least=-1),
+        query_integer(request, "limit", 50, least=1, most=1000),
+    )
+    has_any = (job.spec.outputs or job.spec.checkpoint) and job.id in api.state.jobs
+    found = await in_slices(_with_outputs(job, after, limit + 1)) if has_any else []
+    named = await files_names(api, job, [one.index for one in found[:limit]])
+    tasks = [replace(one, files_name=named.get(one.index, "")) for one in found[:limit]]
+    return api.reply(request, JobFiles(tasks, len(found) > limit))
+
+
+def _with_outputs(job: Job, after: int, most: int) -> Generator[None, None, list[TaskOutputs]]:
+    """Returns up to `most` tasks with an index above `after` that have stored files. Works in slices."""
+    found: list[TaskOutputs] = []
+    begun = len(job.states.rstrip(bytes([QUEUED]))) - job.done.bulk_count
+    for index in range(max(job.first, after + 1), job.first + begun):
+        if stored := files_of(job, index, everything=False).stored:
+            found.append(TaskOutputs(f"{job.id}.{index}", index, stored[0].archive.size_bytes))
+            if len(found) == most:
+                break
+        yield
+    return found
+
+
+async def _packed(api: Api, request: web.Request) -> _Packed | None:
+    """Fetches the archive of a task's stored files; None if it has none.
+
+    The result also names the files of which the task's host has a newer version, so that these can be left out.
+    """
+    job, index = find_task(api, request.match_info["task"])
+    files = files_of(job, index, everything=False)
+    if not files.stored:
+        return None
+    (stored,) = files.stored
+    outdated: frozenset[str] = frozenset()
+    for host, (left,) in files.left.items():
+        with contextlib.suppress(Problem):  # The stored state is then the newest that anybody can get.
+            newer = await left_index(api, host, left.attempt)
+            paths = {os.fsdecode(unquote_to_bytes(file.path)) for file in newer}
+            outdated = frozenset(path for path in paths if path.startswith(f"{stored.directory}/"))
+    try:
+        contents = stored.archive.inline or await api.services.blobs.fetch(stored.archive.digest)
+        return _Packed(contents, stored.directory, outdated)
+    except BadBlob as error:
+        if error.code != "too_large":
+            raise
+        advice = f"get them with `depalmactl result {job.id}.{index} --output DIR`"
+        raise Problem("too_large", f"the files are too large to be unpacked by a master; {advice}") from error
+
+
+async def of_task(api: Api, request: web.Request) -> web.StreamResponse:
+    """Lists the files that a task has left."""
+    packed = await _packed(api, request)
+    async with request.app[CACHES].unpacking:
+        files = await asyncio.to_thread(_listing, packed) if packed else TaskFiles([], more=False)
+    return api.reply(request, files)
+
+
+@lru_cache(maxsize=16)
+def _listing(packed: _Packed) -> TaskFiles:
+    """Lists a task's stored files and links, up to MAX_FILES of them and MAX_LISTED_BYTES. Blocks."""
+    files: list[ResultFile] = []
+    links: dict[str, str] = {}
+    listed_bytes = 0
+    try:
+        for name, target, size_bytes, _ in packed.files():
+            if len(files) + len(links) == MAX_FILES:
+                return TaskFiles(files, more=True, links=links)
+            if target:
+                links[name] = target
+            else:
+                files.append(ResultFile(name, size_bytes))
+            listed_bytes += size_bytes
+            if listed_bytes > MAX_LISTED_BYTES:
+                return TaskFiles(files, more=True, links=links)
+    except ArchiveError as error:
+        raise _damaged(error) from error
+    return TaskFiles(files, more=False, links=links)
+
+
+async def file(api: Api, request: web.Request) -> web.StreamResponse:
+    """Returns the bytes of one file, or its first `limit` bytes."""
+    left_bytes = query_integer(request, "limit", MAX_INTEGER, least=1)
+    chunks = _chunks(await _packed(api, request), request.query.get("name", ""))
+    async with request.app[CACHES].unpacking:
+        chunk = await asyncio.to_thread(next, chunks, b"")
+    response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
+    await response.prepare(request)
+    try:
+        while chunk and request.method == "GET":
+            await response.write(chunk[:left_bytes])
+            left_bytes -= len(chunk)
+            chunk = await asyncio.to_thread(next, chunks, b"") if left_bytes > 0 else b""
+    except Problem as problem:
+        # Breaking the connection keeps the client from taking a part of the file for all of it.
+        raise ConnectionResetError(problem.detail) from problem
+    return response
+
+
+def _chunks(packed: _Packed | None, wanted: str) -> Iterator[bytes]:
+    """Yields the contents of the file named `wanted` in a task's archive. Errors: Problem not_found, result_gone."""
+    try:
+        for name, target, _, chunks in packed.files() if packed else ():
+            if name == wanted and not target:
+                yield from chunks
+                return
+    except ArchiveError as error:
+        raise _damaged(error) from error
+    raise Problem("not_found", f"name: the task has left no file {shown(wanted)}; …/files lists them")
+
+
+def _damaged(error: ArchiveError) -> Problem:
+    return Problem("result_gone", f"the files of the task cannot be read: {error}")
+
+
+ROUTES = (
+    Route("GET", "/v1/jobs/{job}/files", Permission.OUTPUT, of_job, Mode.READ, "List the tasks that have left files",
+          query=READ_QUERY | {"after", "limit"}, returns=JobFiles),
+    Route("GET", "/v1/tasks/{task}/files", Permission.OUTPUT, of_task, Mode.READ, "List the files that a task has left",
+          query=READ_QUERY, returns=TaskFiles),
+    Route("GET", "/v1/tasks/{task}/file", Permission.OUTPUT, file, Mode.READ, "Read one file that a task has left",
+          query=READ_QUERY | {"name", "limit"}),
+)  # fmt: skip

@@ -1,0 +1,338 @@
+"""Creates the directories of masters from a saved snapshot, or from the files of one surviving master."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import tempfile
+import time
+from collections.abc import AsyncIterator, Callable, Container, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+
+from msgspec import Struct, structs
+
+from depalma import __version__
+from depalma.common.blob_files.chunked_files import manifest_path
+from depalma.common.blob_files.errors import NoRoom
+from depalma.common.config import ClusterConfig
+from depalma.consensus import recovery
+from depalma.consensus.disk import FileDisk
+from depalma.consensus.identity import ReplicaIdentity
+from depalma.consensus.snapshot_format import Header
+from depalma.errors import DepalmaError
+from depalma.master.backup.errors import DirectoryOccupied, converted_errors
+from depalma.master.backup.secrets_removal import NO_STATE_HASH
+from depalma.master.backup.snapshot_inspection import Loaded, load, owners_of
+from depalma.master.blobs.attached import attachments_of, durable_blobs_of, table_at
+from depalma.master.blobs.backup import CHUNK_BYTES, BlobFile, BlobWriter, chunks_of
+from depalma.master.blobs.store import BlobStore, blob_path
+from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.master.state.snapshot.new_cluster import NUMBERS_JUMP
+from depalma.model.data.digests import BadBlob, is_chunked
+from depalma.model.data.manifests import Chunk, Manifest
+
+#: The directories of the log and of the blobs in a master's directory.
+_RAFT, _BLOBS = "raft", "blobs"
+_BLOB_LIMIT_BYTES = 1 << 62
+
+
+class PreparedDirectory(Struct, frozen=True, kw_only=True):
+    """A master's directory that was created."""
+
+    id: str
+    directory: str
+    moved_aside: str  #: where the previous contents are now; empty = there were none
+    blobs_missing: tuple[str, ...]  #: referenced by the state, but not there
+
+
+class RestoreResult(Struct, frozen=True, kw_only=True):
+    """What `restore` did."""
+
+    masters: tuple[PreparedDirectory, ...]
+    index: int
+    term: int
+    requeued: int  #: attempts that were running when the snapshot was taken
+    next_job: int
+    only_on_hosts: tuple[str, ...] = ()  #: the data sets and jobs with blobs that only hosts had, and were not restored
+
+
+class RecoverResult(Struct, frozen=True, kw_only=True):
+    """What `recover` did, or would do. Commands are numbered from 1 in the order of the log."""
+
+    id: str
+    directory: str
+    committed_to: int  #: the last command that this master knew to be committed
+    kept_to: int  #: the last command in its log; those in between are kept, whether they were acknowledged or not
+    lost_from: int  #: acknowledged commands from this number on, if any, are lost
+    last_entry: int  #: index of the last log entry
+    term: int  #: the last term that this master knew
+    saved: str = ""  #: the file from which the other masters of the cluster file are restored
+    founded: RestoreResult | None = None
+
+
+class Additions(Struct, frozen=True):
+    """What a backup has besides its snapshot."""
+
+    blobs: dict[str, BlobFile] = {}
+    newest_version: int = 0  #: the highest version of the state in any backup, which may be from after other restores
+    amend: Callable[[ClusterState], None] | None = None  #: called when nothing runs in the state any more
+    blobs_on_hosts: tuple[str, ...] = ()  #: these are left out if a disk has no room for them
+
+
+_NO_ADDITIONS = Additions()
+
+
+def load_whole(file: Path) -> Loaded:
+    """Loads a snapshot file, and refuses one whose secrets were removed, since that cannot be restored.
+
+    Errors: Damaged, DepalmaError, OSError.
+    """
+    loaded = load(file)
+    if loaded.machine.state_hash == NO_STATE_HASH:
+        raise DepalmaError(f"{file} was saved --for-others, without commands and secrets; restore a whole snapshot")
+    return loaded
+
+
+def restore(
+    file: Path, config: ClusterConfig, ids: Sequence[str], *, force: bool, additions: Additions = _NO_ADDITIONS
+) -> RestoreResult:
+    """Creates the directories of these masters so that they start with the state of a saved file.
+
+    With `force`, existing contents are moved aside; blobs stay where they are. Each directory is replaced completely or
+    not at all. Errors: Damaged, DirectoryOccupied (nothing was changed), DepalmaError, OSError.
+    """
+    loaded = load_whole(file)
+    for master_id in ids:
+        _check_free(_raft_directory(config, master_id), force)
+    blobs = [*(BlobFile(file, blob) for blob in loaded.blobs), *additions.blobs.values()]
+    return _found(config, ids, loaded.machine, loaded.saved.header, "before-restore", blobs, additions)
+
+
+def has_state(config: ClusterConfig, master_id: str) -> bool:
+    """Returns whether a master has run in its directory. Errors: OSError."""
+    return recovery.has_state(_raft_directory(config, master_id))
+
+
+def set_aside(config: ClusterConfig, master_id: str) -> str:
+    """Moves a master's Raft directory aside, and returns its new path, or "" if there was none.
+
+    Errors: DirectoryOccupied, OSError.
+    """
+    directory = _raft_directory(config, master_id)
+    if not directory.exists():
+        return ""
+    with _held(directory):
+        return str(
+            directory.rename(tempfile.mkdtemp(prefix=f"{_RAFT}.before-replace-{_stamp()}-", dir=directory.parent))
+        )
+
+
+def examine(config: ClusterConfig, master_id: str) -> RecoverResult:
+    """Returns what `recover` would do. Errors: as `recover`."""
+    return _examine(config, master_id)[0]
+
+
+def recover(config: ClusterConfig, master_id: str) -> RecoverResult:
+    """Starts the cluster of the cluster file anew, with the state that one master has on its disk.
+
+    Everything in its log is kept; its old files are moved aside. Errors: DirectoryOccupied, DepalmaError for damaged
+    files or an empty directory, OSError.
+    """
+    found, machine, header = _examine(config, master_id)
+    saved = ""
+    if len(config.masters) > 1:
+        saved = str(_save(Path(found.directory), machine, header))
+    founded = _found(config, [master_id], machine, header, "before-recover", [])
+    return structs.replace(found, saved=saved, founded=founded)
+
+
+def _save(directory: Path, machine: ClusterStateMachine, header: Header) -> Path:
+    """Writes the recovered state and its blobs to a snapshot file, from which the other masters are restored."""
+    saved = directory / f"recovered-{_stamp()}.snap"
+    recovery.write_file(saved, header, machine.snapshot())
+    store = BlobStore(directory / _BLOBS)
+    try:
+        with saved.open("ab") as file:
+            writer = BlobWriter(file)
+            for digest in sorted(_named(machine, store)):
+                if (size_bytes := store.size(digest)) is not None:
+                    path = store.path(digest)
+                    manifest = manifest_path(path).read_bytes() if is_chunked(digest) else b""
+                    writer.add(digest, size_bytes, _read(path), manifest)
+            writer.finish()
+            file.flush()
+            os.fsync(file.fileno())
+    finally:
+        store.close()
+    return saved
+
+
+def _named(machine: ClusterStateMachine, store: BlobStore) -> set[str]:
+    """Returns the digests of the durable blobs that the state refers to, and of their attachments."""
+    return durable_blobs_of(machine.state) | attachments_of(machine.state, lambda digest: table_at(store.path(digest)))
+
+
+def _read(path: Path) -> Iterator[bytes]:
+    with path.open("rb") as file:
+        while chunk := file.read(CHUNK_BYTES):
+            yield chunk
+
+
+def _examine(config: ClusterConfig, master_id: str) -> tuple[RecoverResult, ClusterStateMachine, Header]:
+    """Replays a stopped master's log. Returns what a recovery would keep, the resulting state, and its header."""
+    directory = _raft_directory(config, master_id)
+    if not recovery.has_state(directory):
+        raise DepalmaError(
+            f"{directory} holds no state of a master, so there is nothing to recover; check --id and `dir`"
+        )
+    machine = ClusterStateMachine()
+    with _held(directory) as disk, converted_errors():
+        contents = recovery.read_directory(disk, machine)
+    header = Header(contents.last_index, contents.term, contents.sequence, config.cluster, __version__)
+    found = RecoverResult(
+        id=master_id,
+        directory=str(directory.parent),
+        committed_to=contents.committed,
+        kept_to=contents.sequence,
+        lost_from=contents.sequence + 1,
+        last_entry=contents.last_index,
+        term=contents.term,
+    )
+    return found, machine, header
+
+
+def _found(
+    config: ClusterConfig,
+    ids: Sequence[str],
+    machine: ClusterStateMachine,
+    header: Header,
+    suffix: str,
+    blobs: Sequence[BlobFile],
+    additions: Additions = _NO_ADDITIONS,
+) -> RestoreResult:
+    """Turns a saved state into the first state of a new cluster, and creates the masters' directories with it.
+
+    The result is deterministic, so masters that are restored on different machines get the same state.
+    """
+    requeued, founding = 0, header
+    # Each restore makes the version jump by NUMBERS_JUMP. The jump is repeated for each restore since this state was
+    # saved, because those clusters have used up their terms and job ids too.
+    for _ in range(1 + max(0, round((additions.newest_version - machine.state.version) / NUMBERS_JUMP))):
+        requeued += machine.begin_anew("the cluster began anew with a saved state")
+        founding = recovery.new_cluster_header(founding, cluster=config.cluster, sequence=machine.state.version)
+    if additions.amend is not None:
+        additions.amend(machine.state)
+    on_hosts = set(additions.blobs_on_hosts)
+    prepared = [_prepare(config, master_id, founding, machine, suffix, blobs, on_hosts) for master_id in ids]
+    left_out = on_hosts.intersection(*(master.blobs_missing for master in prepared))
+    store = config.master(ids[0]).directory / _BLOBS
+    owners = owners_of(machine.state, left_out, lambda digest: table_at(blob_path(store, digest)))
+    return RestoreResult(
+        masters=tuple(
+            structs.replace(master, blobs_missing=tuple(one for one in master.blobs_missing if one not in on_hosts))
+            for master in prepared
+        ),
+        index=founding.index,
+        term=founding.term,
+        requeued=requeued,
+        next_job=machine.state.next_job,
+        only_on_hosts=tuple(owner.name for owner in owners),
+    )
+
+
+# ---------------------------------------------------------------- one directory
+
+
+def _raft_directory(config: ClusterConfig, master_id: str) -> Path:
+    return config.master(master_id).directory / _RAFT
+
+
+def _check_free(directory: Path, force: bool) -> None:
+    """Raises DirectoryOccupied if a master runs in the directory, or has a state there and `force` is not set."""
+    if not directory.exists():
+        return
+    with _held(directory):
+        pass
+    if recovery.has_state(directory) and not force:
+        raise DirectoryOccupied(
+            f"{directory} already has the state of a master; --force moves it aside and continues. Nothing was changed"
+        )
+
+
+@contextmanager
+def _held(directory: Path) -> Iterator[FileDisk]:
+    """Locks a Raft directory for the block. Errors: DirectoryOccupied if a master runs in it."""
+    with converted_errors(), recovery.locked(directory) as disk:
+        yield disk
+
+
+def _prepare(
+    config: ClusterConfig,
+    master_id: str,
+    founding: Header,
+    machine: ClusterStateMachine,
+    suffix: str,
+    blobs: Iterable[BlobFile],
+    on_hosts: Container[str],
+) -> PreparedDirectory:
+    """Creates one master's directory. The blobs are stored first, so that the state never refers to missing ones."""
+    directory = config.master(master_id).directory
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    missing = asyncio.run(_store(directory / _BLOBS, blobs, machine, on_hosts))
+    with _held(directory / _RAFT), converted_errors():
+        aside = recovery.create_directory(
+            directory / _RAFT,
+            ReplicaIdentity(master_id, config.cluster),
+            founding,
+            machine.snapshot(),
+            aside=f"{suffix}-{_stamp()}",
+        )
+    return PreparedDirectory(
+        id=master_id, directory=str(directory), moved_aside=str(aside or ""), blobs_missing=tuple(sorted(missing))
+    )
+
+
+async def _store(
+    directory: Path, blobs: Iterable[BlobFile], machine: ClusterStateMachine, on_hosts: Container[str]
+) -> set[str]:
+    """Copies blobs into a master's directory; returns the referenced ones that are still missing.
+
+    Those that were `on_hosts` are left out if there is no room, since the masters may never have had room for them.
+    """
+    store = BlobStore(directory)
+    try:
+        for path, blob in blobs:
+            with path.open("rb") as file:
+                if is_chunked(blob.digest):
+                    manifest = Manifest(blob.manifest, blob.digest)
+                    try:
+                        await store.chunked.begin(manifest, (), partial(_read_chunk, file.fileno(), blob.offset))
+                        await store.chunked.finish(blob.digest)
+                    except NoRoom:
+                        if blob.digest not in on_hosts:
+                            raise
+                elif store.size(blob.digest) is None:
+                    await store.put(_stream(chunks_of(file, blob)), blob.digest, _BLOB_LIMIT_BYTES)
+        return {digest for digest in _named(machine, store) if store.size(digest) is None}
+    except BadBlob as error:
+        raise DepalmaError(f"the blobs cannot be restored: {error}") from error
+    finally:
+        store.close()
+
+
+async def _stream(chunks: Iterator[bytes]) -> AsyncIterator[bytes]:
+    """Wraps an iterator of chunks as the asynchronous stream that `BlobStore.put` takes."""
+    for chunk in chunks:
+        yield chunk
+
+
+def _read_chunk(descriptor: int, blob_offset: int, chunk: Chunk) -> bytes:
+    """Reads one chunk of the blob that begins at `blob_offset` in an open file."""
+    return os.pread(descriptor, chunk.size_bytes, blob_offset + chunk.offset)
+
+
+def _stamp() -> str:
+    return time.strftime("%Y%m%d-%H%M%S")

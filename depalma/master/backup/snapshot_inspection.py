@@ -1,0 +1,178 @@
+"""Reads a saved snapshot, and summarises its contents."""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from types import MappingProxyType
+from typing import BinaryIO
+
+from msgspec import Struct
+
+from depalma.consensus import SnapshotDamaged, SnapshotTooNew
+from depalma.consensus.recovery import SavedSnapshot, read_file
+from depalma.errors import DepalmaError
+from depalma.master.backup.errors import Damaged
+from depalma.master.backup.manifest import Owner
+from depalma.master.blobs.attached import (
+    attachments_in,
+    attachments_of,
+    durable_blobs_of,
+    payloads_of_job,
+    table_at,
+    table_in_file,
+)
+from depalma.master.blobs.backup import BackupDamaged, BlobFile, StoredBlob, check, read_blobs
+from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.machine import ClusterStateMachine
+from depalma.master.state.queries.lasting_jobs import kept_with_sources
+from depalma.master.state.snapshot.new_cluster import blobs_of_job
+from depalma.master.state.steps import at_once
+from depalma.model.data.attachments import Table
+
+_TASK_FIELDS = ("queued", "running", "succeeded", "failed", "cancelled", "lost", "pruned")
+
+
+class Inspection(Struct, frozen=True, kw_only=True):
+    """Summary of a saved snapshot whose checksums are all correct."""
+
+    file: str
+    size_bytes: int
+    format: int
+    cluster: str
+    release: str
+    index: int  #: the last log entry that it includes
+    term: int  #: that entry's
+    commands: int  #: number of the last command that it includes
+    version: int
+    state_hash: str
+    jobs: dict[str, int]  #: by state
+    tasks: dict[str, int]  #: by state
+    hosts: dict[str, int]  #: by state
+    code_index: int
+    blobs_named: int  #: referenced by jobs, results and code entries
+    blobs_included: int
+    blob_bytes: int  #: of those included
+    blobs_missing: tuple[str, ...]  #: referenced, but neither included nor known to be on hosts
+    only_on_hosts: tuple[str, ...] = ()  #: the data sets and jobs with blobs that only hosts had, and that it lacks
+    lacks: tuple[Owner, ...] = ()  #: the owners of all blobs that are not included, kept jobs first
+
+
+class Loaded(Struct):
+    """A saved snapshot that was read completely."""
+
+    saved: SavedSnapshot
+    machine: ClusterStateMachine
+    blobs: tuple[StoredBlob, ...]
+
+
+def load(path: Path) -> Loaded:
+    """Returns the state and the blobs of a saved file, after checking all of it. Errors: Damaged, OSError."""
+    machine = ClusterStateMachine()
+    with _damage_of(path):
+        saved = read_file(path, machine)
+        with path.open("rb") as file:
+            return Loaded(saved, machine, tuple(_checked(file, saved.end)))
+
+
+def inspect(
+    path: Path, beside: Mapping[str, BlobFile] = MappingProxyType({}), on_hosts: Collection[str] = ()
+) -> Inspection:
+    """Checks a snapshot file, and returns its summary.
+
+    `beside` are the blobs that a backup keeps in separate files, and `on_hosts` those that only hosts had. Errors:
+    Damaged, OSError.
+    """
+    loaded = load(path)
+    saved, state = loaded.saved, loaded.machine.state
+    tasks: Counter[str] = Counter()
+    for job in state.jobs.values():
+        counts = job.counts()
+        tasks.update({field: getattr(counts, field) for field in _TASK_FIELDS})
+    offsets = {blob.digest: blob.offset for blob in loaded.blobs}
+    with path.open("rb") as file:
+
+        def table(digest: str) -> Table:
+            if digest in beside:
+                return table_at(beside[digest].path)
+            return table_in_file(file, offsets[digest]) if digest in offsets else ()
+
+        named, included = durable_blobs_of(state) | attachments_of(state, table), {*offsets, *beside}
+        lacks = owners_of(state, named - included, table)
+    hosted = set(on_hosts)
+    return Inspection(
+        file=str(path),
+        size_bytes=os.stat(path).st_size,
+        format=saved.format,
+        cluster=saved.header.cluster,
+        release=saved.header.release,
+        index=saved.header.index,
+        term=saved.header.term,
+        commands=saved.header.sequence,
+        version=state.version,
+        state_hash=loaded.machine.state_hash,
+        jobs=_sorted(Counter(job.state() for job in state.jobs.values())),
+        tasks=_sorted(tasks),
+        hosts=_sorted(Counter(host.shown_state for host in state.hosts.values())),
+        code_index=state.code_index,
+        blobs_named=len(named),
+        blobs_included=len(included),
+        blob_bytes=sum(blob.size_bytes for blob in loaded.blobs)
+        + sum(each.blob.size_bytes for each in beside.values()),
+        blobs_missing=tuple(sorted(named.difference(included, on_hosts))),
+        only_on_hosts=tuple(owner.name for owner in lacks if hosted.intersection(owner.blobs)),
+        lacks=lacks,
+    )
+
+
+def owners_of(state: ClusterState, digests: Collection[str], table: Callable[[str], Table]) -> tuple[Owner, ...]:
+    """Returns what these blobs belong to: first kept jobs, then data sets, then the other jobs.
+
+    Among jobs, unfinished ones come first, whose checkpoints are soon replaced, and then the newest. `table` gives the
+    attachments that a blob names.
+    """
+    wanted = set(digests)
+    if not wanted:
+        return ()
+    kept = at_once(kept_with_sources(state))
+    owners = [Owner(f"data set {name}", (each.tree.digest,)) for name, each in state.data_sets.items()]
+    owners = [owner for owner in owners if owner.blobs[0] in wanted]
+    of_data_sets = {owner.blobs[0] for owner in owners}
+    for job in sorted(state.jobs.values(), key=lambda job: (job.is_final, -job.id)):
+        own = wanted.intersection(blobs_of_job(job)) | wanted & attachments_in(payloads_of_job(job), table)
+        if own := own if job.id in kept else own - of_data_sets:
+            owners.append(Owner(f"job {job.id}", tuple(sorted(own)), job.id in kept))
+    if rest := wanted.difference(*(owner.blobs for owner in owners)):
+        owners.append(Owner("the code log or a schedule", tuple(sorted(rest))))
+    return tuple(sorted(owners, key=lambda owner: not owner.is_kept))
+
+
+def _sorted(counts: Counter[str]) -> dict[str, int]:
+    """Returns the counts sorted by name, without zeros."""
+    return {word: counts[word] for word in sorted(counts) if counts[word]}
+
+
+def _checked(file: BinaryIO, offset: int) -> Iterator[StoredBlob]:
+    """Yields the blobs that follow the snapshot at `offset` in the file, each after verifying it."""
+    for blob in read_blobs(file, offset):
+        check(file, blob)
+        yield blob
+
+
+@contextmanager
+def _damage_of(path: Path) -> Iterator[None]:
+    """Turns the errors of reading a snapshot file into messages that name the file and say what to do."""
+    try:
+        yield
+    except SnapshotTooNew as error:
+        raise DepalmaError(
+            f"{path} has format {error.found}; this release reads formats up to {error.known}: "
+            "use the release that wrote it, or a newer one"
+        ) from error
+    except SnapshotDamaged as error:
+        raise Damaged(f"{path} is damaged: {error.what}. Take another copy of it; nothing was changed") from error
+    except BackupDamaged as error:
+        raise Damaged(f"{path} is damaged: {error}. Take another copy of it; nothing was changed") from error

@@ -1,0 +1,170 @@
+"""Says in sentences which tasks of a job are reused, and in what the others differ from earlier tasks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import islice
+
+from depalma.common.event_loop import Slices
+from depalma.master.leader.reuse.comparison import Comparer
+from depalma.master.leader.reuse.contents import UNREADABLE, Listing, Stored
+from depalma.master.leader.reuse.given import PROJECT, Given, Part, Parts
+from depalma.master.state.jobs import Job
+from depalma.master.state.printable_text import shown
+from depalma.master.state.task_states import SUCCEEDED
+from depalma.model.submission.reuse import ReuseForecast
+from depalma.model.text.amounts import counted
+
+#: Earlier jobs of the same name that are searched for a task with the same argument.
+_EARLIER_JOBS = 5
+#: Of a larger job, only so many tasks are explained.
+_MOST_TASKS = 20_000
+_NAMED = 5
+#: Tasks with the same cause: the job that they are compared with, and the parts that differ.
+_Cause = tuple[int, tuple[str, ...]]
+_NEW: _Cause = (0, ())
+
+
+def _listed(names: Sequence[str], total: int = 0) -> str:
+    """Returns the first names, and how many more there are of them, or of a `total`."""
+    more = (total or len(names)) - _NAMED
+    return ", ".join(names[:_NAMED]) + (f" and {more:,} more" if more > 0 else "")
+
+
+def _differing(now: Parts, before: Parts) -> tuple[str, ...]:
+    digests, earlier = ({name: part.digest for name, part in parts.items()} for parts in (now, before))
+    return tuple(name for name in digests | earlier if digests.get(name) != earlier.get(name))
+
+
+def _differing_paths(now: Listing, before: Listing) -> list[str]:
+    return sorted(path for path in now | before if now.get(path) != before.get(path))
+
+
+class Explainer:
+    """Explains one job with `reuse`. It compares with the user's last jobs of the same name, which is only a hint."""
+
+    def __init__(self, comparer: Comparer, jobs: Mapping[int, Job], earlier: Iterable[Job], job: Job) -> None:
+        """`earlier` has the jobs of the state, the newest first."""
+        self._comparer = comparer
+        self._job = job
+        self._given = comparer.given_to(jobs, job)
+        who = job.spec.name, job.spec.user, job.submitted_by
+        alike = (one for one in earlier if one.spec.reuse and (one.spec.name, one.spec.user, one.submitted_by) == who)
+        with_results = (one for one in alike if one.id < job.id and one.tally[SUCCEEDED] and not one.removed)
+        self._earlier = [comparer.given_to(jobs, one) for one in islice(with_results, _EARLIER_JOBS)]
+        self._by_identity: dict[int, dict[object, int]] = {}
+
+    async def forecast(self, only: int | None = None) -> ReuseForecast:
+        """Explains all tasks, or `only` one."""
+        job, keys = self._job, self._job.keys
+        assert keys is not None
+        indices = range(job.first, job.first + job.total)[:_MOST_TASKS] if only is None else [only]
+        compared = [index for index in indices if keys.has_key(index - job.first)]
+        running = [index for index in compared if not job.origin_of(index)]
+        origins = sorted({origin[0] for index in compared if (origin := job.origin_of(index))})
+        lines = []
+        if origins and only is None:
+            jobs = f"job{'s' * (len(origins) > 1)} {_listed([*map(str, origins)])}"
+            lines.append(f"{self._subject(keys.reused)} reused from {jobs}.")
+        waiting = [one for one in indices if not keys.has_key(one - job.first) and job.outcome(one) is None]
+        try:
+            lines += await self._lines_of_running(running)
+            lines += [await self._line_of_waiting(len(waiting))] if waiting else []
+        except UNREADABLE as error:
+            lines.append(f"What differs cannot be said now: {error}")
+        if only is None and job.total > _MOST_TASKS:
+            lines.append(f"Only the first {_MOST_TASKS:,} tasks were looked at.")
+        tasks = None if job.awaits_tasks else job.total
+        return ReuseForecast(name=job.spec.name, tasks=tasks, reused=keys.reused, running=len(running), lines=lines)
+
+    def _subject(self, tasks: int) -> str:
+        if self._job.awaits_tasks:
+            return "Its tasks are"
+        return "It is" if self._job.total == 1 else f"{counted(tasks, 'task')} {'is' if tasks == 1 else 'are'}"
+
+    async def _line_of_waiting(self, tasks: int) -> str:
+        """Explains tasks that still wait for other jobs. A change of their own is known already."""
+        if self._earlier:
+            now, before = await self._given.from_submission(), await self._earlier[0].from_submission()
+            if names := _differing(now, before):
+                changes = await self._changes(names, now, before)
+                return f"{self._subject(tasks)} not going to be reused from job {self._earlier[0].job.id}: {changes}."
+        return f"{self._subject(tasks)} compared with earlier tasks once the wait for other jobs is over."
+
+    async def _lines_of_running(self, indices: list[int]) -> list[str]:
+        """Returns a line for each cause, with the files that differ in the first task that has it."""
+        groups: dict[_Cause, list[int]] = {}
+        examples: dict[_Cause, tuple[Parts, Parts]] = {}
+        slices = Slices()
+        for index in indices:
+            cause = _NEW
+            if counterpart := await self._counterpart(index):
+                earlier, other = counterpart
+                now = await self._given.shared() | await self._given.own(index)
+                before = await earlier.shared() | await earlier.own(other)
+                cause = earlier.job.id, _differing(now, before)
+                examples.setdefault(cause, (now, before))
+            groups.setdefault(cause, []).append(index)
+            await slices.pause_if_due()
+        return [await self._line(cause, tasks, examples.get(cause)) for cause, tasks in groups.items()]
+
+    async def _counterpart(self, index: int) -> tuple[Given, int] | None:
+        """Returns the newest task that has succeeded with the same argument or index."""
+        identity = await self._given.identity_of(index)
+        for earlier in self._earlier:
+            job = earlier.job
+            if job.id not in self._by_identity:
+                tasks, slices = self._by_identity.setdefault(job.id, {}), Slices()
+                for position in islice(job.positions_of(SUCCEEDED), _MOST_TASKS):
+                    tasks[await earlier.identity_of(job.first + position)] = job.first + position
+                    await slices.pause_if_due()
+            if (other := self._by_identity[job.id].get(identity)) is not None:
+                return earlier, other
+        return None
+
+    async def _line(self, cause: _Cause, tasks: list[int], example: tuple[Parts, Parts] | None) -> str:
+        (earlier, names), job = cause, self._job
+        subject = f"{self._subject(len(tasks))} not reused"
+        if job.total > len(tasks):
+            subject += f" ({_listed([await self._name_of(task) for task in tasks[:_NAMED]], len(tasks))})"
+        if example is not None and names:
+            return f"{subject}: since job {earlier}, {await self._changes(names, *example)}."
+        if example is not None:
+            return f"{subject}, since the result of job {earlier} is gone, was cut short, or came too late."
+        if not self._earlier:
+            return f"{subject}: no earlier job {shown(job.spec.name)} with --reuse has a result."
+        return f"{subject}: no earlier job {shown(job.spec.name)} has succeeded with the same argument or index."
+
+    async def _name_of(self, index: int) -> str:
+        argument = await self._given.argument_of(index) if self._job.spec.kind == "command" else None
+        return f"task {index}" if argument is None else shown(argument.decode(errors="replace")[:80])
+
+    async def _changes(self, names: Sequence[str], now: Parts, before: Parts) -> str:
+        """Returns a clause such as `there are changes in the command, and in the project (train.py)`."""
+        changes = []
+        for name in names:
+            paths = await self._paths(now.get(name, Part(b"")), before.get(name, Part(b"")))
+            changes.append(f"{name} ({_listed(paths)})" if paths else name)
+        is_whole = (project := self._job.spec.project) is not None and not project.is_partial
+        hint = "; --uses names the files that a job needs" if names == (PROJECT,) and is_whole else ""
+        return f"there are changes in {'; in '.join(changes)}{hint}"
+
+    async def _paths(self, now: Part, before: Part) -> list[str]:
+        """Returns the paths that differ. A lot that is new, gone or cannot be listed is named by its directory."""
+        if now.listing is not None and before.listing is not None:
+            return _differing_paths(now.listing, before.listing)
+        new, old = ({(place, digest): lot for place, lot, digest in part.files} for part in (now, before))
+        pairs: dict[str, list[Stored | None]] = {}
+        for side, (lots, others) in enumerate(((new, old), (old, new))):
+            for place, digest in lots.keys() - others.keys():
+                pairs.setdefault(place, [None, None])[side] = lots[place, digest]
+        paths: list[str] = []
+        for place, (one, other) in sorted(pairs.items()):
+            found = None
+            if one and other and len(paths) <= _NAMED:
+                first, second = [await self._comparer.contents.listing_of(lot) for lot in (one, other)]
+                if first is not None and second is not None:
+                    found = _differing_paths(first, second)
+            prefix = "" if place in ("", ".") else f"{place}/"
+            paths += [prefix + path for path in found] if found else filter(None, [prefix])
+        return paths

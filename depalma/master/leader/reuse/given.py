@@ -1,0 +1,200 @@
+"""Lists all that a task is given, part by part. Its key is the hash of these parts."""
+
+from __future__ import annotations
+
+import hmac
+from collections import Counter
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import NamedTuple
+
+import msgspec
+from blake3 import blake3
+from msgspec.structs import replace
+
+from depalma import items
+from depalma.common.files import names
+from depalma.common.files.trees import TreeIndex
+from depalma.master.leader.context import LeaderContext
+from depalma.master.leader.file_tasks import tree_index
+from depalma.master.leader.job_outputs import attempt_outputs_for, job_outputs_for
+from depalma.master.leader.reuse.contents import Contents, Listing, Stored, listing_of_members
+from depalma.master.state.jobs import Job
+from depalma.master.state.queue.gangs import checkpoint_owner
+from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, versions_for
+from depalma.model import JobSpec, Payload
+from depalma.model.data.attachments import attached_to
+from depalma.model.data.each_file import own_paths
+from depalma.model.jobs import OPTIONS, checkpoint_dependency
+from depalma.model.protocols.agents import JobOutput
+from depalma.model.submission.reuse import COMPARED_BY_CONTENTS, KEY_BYTES, NOT_COMPARED, hides_position
+from depalma.model.submission.typed_commands import template_of
+
+#: The fields that count as they are, with the part that each belongs to.
+_FLAGS = {option.field: option.flags[0] for option in OPTIONS.values() if option.flags}
+_PART_OF_FIELD = {
+    field: f"the option {_FLAGS.get(field, field)}"
+    for field in JobSpec.__struct_fields__
+    if field not in NOT_COMPARED | COMPARED_BY_CONTENTS
+}
+_PART_OF_FIELD |= dict.fromkeys(("kind", "argv", "line", "shell", "script", "columns"), "the command")
+_PART_OF_FIELD |= dict.fromkeys(("function", "function_pickle", "python"), "the function")
+_PLAIN_JOB = JobSpec(kind="command")
+_encode = msgspec.msgpack.Encoder(order="deterministic").encode
+PROJECT = "the project"
+
+
+class Part(NamedTuple):
+    """Something that a task is given."""
+
+    digest: bytes
+    #: If it consists of files: each stored lot with the digest of its contents, by the directory in which it appears.
+    files: tuple[tuple[str, Stored, bytes], ...] = ()
+    listing: Listing | None = None  #: instead, if its files are known one by one
+
+
+#: By the words with which messages name them.
+Parts = dict[str, Part]
+
+
+def _part(*values: object) -> Part:
+    return Part(blake3(_encode(values)).digest(KEY_BYTES))
+
+
+def _digest_of(parts: Parts) -> bytes:
+    return _part({name: part.digest for name, part in parts.items()}).digest
+
+
+class Given:
+    """What the tasks of one job are given. `jobs` has those that it waits for. Errors: contents.UNREADABLE."""
+
+    def __init__(self, context: LeaderContext, contents: Contents, jobs: Mapping[int, Job], job: Job) -> None:
+        self._context = context
+        self._contents = contents
+        self._jobs = jobs
+        self.job = job
+        self._shared: Parts | None = None
+        self._shared_digest = b""
+        self._tree: TreeIndex | None = None
+        self._repeats: Counter[bytes] = Counter()
+
+    async def new_key(self, index: int, is_taken: Callable[[bytes], bool]) -> bytes:
+        """Returns the key for a task that has none. `is_taken` tells those that other tasks of the job have.
+
+        Equal tasks of one job are numbered, so that a hundred random samples do not all become copies of the first.
+        """
+        await self.shared()
+        digest = _part(self._shared_digest, _digest_of(await self.own(index))).digest
+        while True:
+            self._repeats[digest] += 1
+            if not is_taken(key := _part(digest, self._repeats[digest]).digest):
+                return key
+
+    async def shared(self) -> Parts:
+        """Returns the parts that all tasks have."""
+        if self._shared is None:
+            self._shared = await self.from_submission()
+            if outputs := job_outputs_for(self._jobs, self.job.spec):
+                self._shared["the files of earlier jobs"] = await self._outputs(outputs)
+            self._shared_digest = _digest_of(self._shared)
+        return self._shared
+
+    async def from_submission(self) -> Parts:
+        """Returns the parts that are known before any other job has ended."""
+        job, spec = self.job, self.job.spec
+        fields: dict[str, dict[str, object]] = {}
+        for field, name in _PART_OF_FIELD.items():
+            if (value := getattr(spec, field)) != getattr(_PLAIN_JOB, field):
+                fields.setdefault(name, {})[field] = value
+        parts = {name: _part(values) for name, values in fields.items()}
+        # Anybody with the shared token can claim a user's name, and must not plant results for that user.
+        parts["the submitter"] = _part(job.submitted_by)
+        # Keys are in backups that lack the values of variables, and must not help to guess these.
+        secret = self._context.secrets.raft_secret
+        for name, value in spec.env.items():
+            parts[f"the variable {name}"] = _part(hmac.digest(secret, value.encode(), "sha256"))
+        if code := self._context.state.tree_digest(job.code_index):
+            parts["the code log"] = _part(code)
+        if spec.attachments and spec.attachments.code:
+            parts["the modules"] = _part(spec.attachments.code)
+        if image := spec.image:
+            parts["the image"] = _part(replace(image, reference="", platforms=()) if image.digest else image)
+        if project := spec.project:
+            parts["the packages"] = _part(project.environment, project.interpreter, project.import_paths)
+            if project.source is not None:
+                parts[PROJECT] = await self._files([("", Stored(project.source.digest, True))], project.directory)
+        if spec.inputs is not None:
+            parts["the inputs"] = await self._files([("", Stored(spec.inputs.digest))])
+        if spec.data:
+            lots = [(data.path or data.name, Stored(data.tree.digest, True)) for data in spec.data if data.tree]
+            parts["the data"] = await self._files(lots, [(data.name, data.hub) for data in spec.data if data.hub])
+        return parts
+
+    async def own(self, index: int) -> Parts:
+        """Returns the parts in which a task differs from the others of its job."""
+        job, spec = self.job, self.job.spec
+        parts = {"the argument": _part(await self.identity_of(index))}
+        payload, place = job.argument_of(index)
+        if payload is not None and spec.kind == "function":
+            if code := attached_to(await self._context.blobs.attachments(payload), place).code:
+                parts["the modules of the argument"] = _part(code)
+        elif payload is not None and template_of(spec).is_numbered:
+            parts["its number {#}"] = _part(index)
+        if spec.each_file and spec.each_file.tree and payload is not None:
+            parts["its own files"] = await self._own_files(spec.each_file.tree, index)
+        if sources := job.sources.of_task(index - job.first) if job.sources else ():
+            parts["the results of its futures"] = _part([(one.key, self._result(one.job, one.task)) for one in sources])
+        if outputs := await attempt_outputs_for(self._context.blobs, self._jobs, spec, index) if spec.after else ():
+            parts["its files of earlier jobs"] = await self._outputs(outputs)
+        if digests := self._inherited_checkpoint(index):
+            parts["the checkpoint that it starts from"] = await self._files([("", Stored(one)) for one in digests])
+        return parts
+
+    async def identity_of(self, index: int) -> tuple[bytes | None, int | None, int]:
+        """Returns a task's argument, its index unless it is not told that, and its rank in its gang."""
+        job = self.job
+        told = None if hides_position(job.spec) else job.spec.indices[index] if job.spec.indices else index
+        return await self.argument_of(index), told, (index - job.first) % (job.request.gang or 1)
+
+    async def argument_of(self, index: int) -> bytes | None:
+        payload, place = self.job.argument_of(index)
+        if payload is None:
+            return None
+        if payload.digest:
+            return await self._context.blobs.item(payload.digest, place)
+        return items.read(payload.inline, place)
+
+    async def _own_files(self, tree: Payload, index: int) -> Part:
+        """Returns the part of a tree that one task gets."""
+        self._tree = self._tree or await tree_index(self._context.blobs, tree)
+        try:
+            members = self._tree.members_at(own_paths(self.job.spec, await self.argument_of(index) or b""))
+        except KeyError:  # The task will fail.
+            members = {}
+        listing = listing_of_members((names.escaped(path), member) for path, member in members.items())
+        return _part(listing)._replace(listing=listing)
+
+    def _result(self, job_id: int, index: int) -> Payload | str:
+        outcome = job.outcome(index) if (job := self._jobs.get(job_id)) else None
+        return outcome.result if outcome and outcome.result else f"{job_id}.{index}"
+
+    def _inherited_checkpoint(self, index: int) -> list[str]:
+        """Returns the archives of the version from which a task starts its first attempt."""
+        job, dependency = self.job, checkpoint_dependency(self.job.spec)
+        if dependency is None:
+            return []
+        owner = checkpoint_owner(job, index)
+        if job.resumption and job.keys and not job.keys.has_key(index - job.first):
+            return job.resumption.digests_for(owner)
+        with suppress(KeyError, NoCheckpoint):  # By now the task may have versions of its own.
+            return versions_for(job.spec, dependency, self._jobs[dependency.job])[owner].digests
+        return []
+
+    async def _outputs(self, outputs: tuple[JobOutput, ...]) -> Part:
+        lots = [(one.directory, Stored(one.digest)) for one in outputs if one.digest]
+        # An entry without a digest is a problem, which fails the task.
+        return await self._files(lots, [(one.at_top, one.part) if one.digest else one for one in outputs])
+
+    async def _files(self, lots: list[tuple[str, Stored]], *also: object) -> Part:
+        files = tuple([(directory, lot, await self._contents.digest_of(lot)) for directory, lot in lots])
+        return _part([(directory, digest) for directory, _, digest in files], also)._replace(files=files)

@@ -1,0 +1,55 @@
+"""Finds tasks by their keys. It is derived from the jobs in the state, and only the leader has it. [pure]"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+
+from depalma.master.state.handlers.reuse import has_reusable_result
+from depalma.master.state.jobs import Job
+from depalma.master.state.steps import Steps, batches
+from depalma.master.state.task_keys import TaskId
+
+
+class KeyIndex:
+    """May name tasks that have failed or are gone, so each look-up asks the jobs."""
+
+    def __init__(self) -> None:
+        self._tasks: dict[bytes, tuple[TaskId, ...]] = {}
+        self.entries = 0
+
+    def add_jobs(self, jobs: Iterable[Job]) -> Steps[None]:
+        for job in jobs:
+            if job.keys is not None and not job.removed:
+                for positions in batches(range(job.total)):
+                    for position in positions:
+                        if key := job.keys.key_of(position):
+                            self.add(key, (job.id, job.first + position))
+                    yield
+            yield
+
+    def add(self, key: bytes, task: TaskId) -> None:
+        self._tasks[key] = (task, *self._tasks.get(key, ()))
+        self.entries += 1
+
+    def is_taken(self, key: bytes, job: int) -> bool:
+        """Returns whether a task of this job has the key."""
+        return any(other == job for other, _ in self._tasks.get(key, ()))
+
+    def find(self, jobs: Mapping[int, Job], key: bytes) -> Iterator[TaskId]:
+        """Yields the tasks with this key whose results the state still names, the newest first."""
+        for job_id, index in self._tasks.get(key, ()):
+            if has_reusable_result(jobs.get(job_id), index, key) and not _may_have_changed(jobs, jobs[job_id], index):
+                yield job_id, index
+
+
+def _may_have_changed(jobs: Mapping[int, Job], job: Job, index: int) -> bool:
+    """Returns whether a task may have got other files or values than its key says.
+
+    A success is final. But a job that has failed may be retried, and a result that is not durable may be computed
+    again, between the comparison of a task and its start.
+    """
+    for one in job.spec.after:
+        if one.files and one.when != "ok" and (one.job not in jobs or jobs[one.job].done.has_withdrawn):
+            return True
+    sources = [jobs.get(source.job) for source in job.sources.of_task(index - job.first)] if job.sources else []
+    return any(source and not source.spec.durable and source.done.has_withdrawn for source in sources)

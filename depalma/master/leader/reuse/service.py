@@ -1,0 +1,90 @@
+"""Compares the tasks of jobs with `reuse` as soon as they could start, and proposes what it finds."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+
+from depalma.common.back_off import pauses
+from depalma.common.blob_files.errors import NoMajority
+from depalma.consensus import NotLeader, OutcomeUnknown
+from depalma.errors import Rejected
+from depalma.master.leader.context import LeaderContext
+from depalma.master.leader.reuse.comparison import Comparer, due_tasks
+from depalma.master.leader.reuse.contents import UNREADABLE
+from depalma.master.leader.reuse.given import Given
+from depalma.master.state.cluster_state import Changes
+from depalma.master.state.commands import ReuseTasks
+from depalma.model.submission.reuse import KEY_BYTES
+
+log = logging.getLogger(__name__)
+
+#: The holders of an input may be reconnecting after a fail-over. Later, the rules for missing data take over.
+_PATIENCE_S = 20.0
+_PAUSES_S = (0.01, 1.0)
+_JOBS_AT_ONCE = 64
+
+
+class ReuseService:
+    """A new leader finds the uncompared tasks in the state, so nothing is lost with this one."""
+
+    def __init__(self, context: LeaderContext) -> None:
+        self._context = context
+        self.comparer = Comparer(context)
+        self._due: asyncio.Queue[int] = asyncio.Queue()
+        self._busy: set[int] = set()  #: jobs that are in the queue, or are being compared
+
+    def changed(self, changes: Changes) -> None:
+        for job in changes.forgotten:
+            if job.keys is not None:
+                self.comparer.forget(job)
+        for job_id in changes.jobs:
+            self._note(job_id)
+
+    def _note(self, job_id: int) -> None:
+        job = self._context.state.jobs.get(job_id)
+        if job is not None and job.keys is not None and job_id not in self._busy and job.awaits_keys:
+            self._busy.add(job_id)
+            self._due.put_nowait(job_id)
+
+    async def run(self) -> None:
+        """Works until it is cancelled. Jobs are compared side by side, so that a slow input delays no other."""
+        self.comparer = Comparer(self._context)  # Other leaders have added keys.
+        self._due, self._busy = asyncio.Queue(), set()
+        for job_id in self._context.state.jobs:
+            self._note(job_id)
+        async with asyncio.TaskGroup() as workers:
+            for _ in range(_JOBS_AT_ONCE):
+                workers.create_task(self._work())
+
+    async def _work(self) -> None:
+        while True:
+            job_id = await self._due.get()
+            await self._compare_all(job_id)
+            self._busy.discard(job_id)
+
+    async def _compare_all(self, job_id: int) -> None:
+        """Returns when a job has no queued task without a key."""
+        context, pauses_s, began_s = self._context, pauses(*_PAUSES_S), self._context.clock()
+        given = None
+        while (job := context.state.jobs.get(job_id)) is not None and job.awaits_keys:
+            given = given if given and given.job is job else self.comparer.given_to(context.state.jobs, job)
+            try:
+                command = await self._comparison(given, is_patient=context.clock() < began_s + _PATIENCE_S)
+                await context.execute(command)
+                self.comparer.remember(command)
+            except (Rejected, NotLeader, OutcomeUnknown, NoMajority, *UNREADABLE) as error:
+                log.info("comparing job %d with earlier ones: %s", job_id, error)
+                given = None
+                await asyncio.sleep(next(pauses_s))
+
+    async def _comparison(self, given: Given, *, is_patient: bool) -> ReuseTasks:
+        tasks = due_tasks(given.job)
+        try:
+            return await self.comparer.compare(given, tasks)
+        except UNREADABLE as error:
+            if is_patient:
+                raise
+            log.warning("tasks of job %d run, since what they are given cannot be read: %s", given.job.id, error)
+            return ReuseTasks(given.job.id, tuple(tasks), os.urandom(KEY_BYTES * len(tasks)), (), self._context.wall())

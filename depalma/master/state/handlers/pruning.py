@@ -1,0 +1,69 @@
+"""Marks running tasks as pruned, by the rule of `--prune` or on request. [pure]
+
+The leader then has their agents warn and end them, and `finishing.py` records that. The mark and the values at the
+rungs are in the state, so that the next leader goes on where this one has stopped.
+"""
+
+from __future__ import annotations
+
+from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.commands import Applied, LogCommandRejected, PruneTasks, ReachRungs
+from depalma.master.state.handlers.task_cancellation import tasks_problem
+from depalma.master.state.jobs import Job
+from depalma.master.state.steps import Steps, batches
+from depalma.model.submission.pruning import Rungs
+
+
+def reach_rungs(state: ClusterState, command: ReachRungs) -> Steps[Applied | LogCommandRejected]:
+    """Enters the rungs of live attempts, and marks those that have fallen behind. Other attempts are ignored."""
+    host = state.hosts.get(command.host)
+    if host is None:
+        return LogCommandRejected("unknown_host", f"there is no host {command.host}")
+    for ref, rungs in command.attempts:
+        if ref in host.attempts and enter(job := state.jobs[ref[0]], ref[1], rungs):
+            _mark(state, job, [ref[1]], "it was not among the best third of the trials that had come as far")
+        yield
+    return Applied(None, state.version)
+
+
+def enter(job: Job, index: int, rungs: Rungs, *, has_succeeded: bool = False) -> bool:
+    """Records the rungs of a task that is on a host, and returns whether it has fallen behind."""
+    # How far a doomed trial gets depends on delays, so its further values would make the rule depend on them too.
+    if not job.spec.prune or _is_doomed(job, index):
+        return False
+    return job.ensure_resumption().ladder.enter(
+        index, rungs, highest_wins=job.spec.prune.startswith("-"), has_succeeded=has_succeeded
+    )
+
+
+def prune_tasks(state: ClusterState, command: PruneTasks) -> Steps[Applied | LogCommandRejected]:
+    """Marks those of the named tasks that are on hosts. One that is unknown, or in a gang, refuses all."""
+    if known := state.dedup.find("prune_tasks", command.request):
+        return Applied(known.value, state.version)
+    if wrong := tasks_problem(state, command):
+        return wrong
+    if gang := next((job for job, _ in command.tasks if state.jobs[job].spec.gang), None):
+        return LogCommandRejected("bad_field", f"tasks: those of job {gang} run in gangs, which can only be cancelled")
+    marked: dict[int, list[int]] = {}
+    spared = []
+    for batch in batches(enumerate(command.tasks)):
+        for place, (job_id, index) in batch:
+            if index in state.jobs[job_id].running and not _is_doomed(state.jobs[job_id], index):
+                marked.setdefault(job_id, []).append(index)
+            else:
+                spared.append(place)
+        yield
+    for job_id, indices in marked.items():
+        _mark(state, state.jobs[job_id], indices, f"pruned by {command.by}" if command.by else "pruned on request")
+        yield
+    state.dedup.keep("prune_tasks", command.request, tuple(spared), command.at)
+    return Applied(tuple(spared), state.version)
+
+
+def _is_doomed(job: Job, index: int) -> bool:
+    return job.is_cancelled(index) or index in job.pruning
+
+
+def _mark(state: ClusterState, job: Job, indices: list[int], reason: str) -> None:
+    job.ensure_resumption().pruning = job.pruning | dict.fromkeys(indices, reason)
+    state.changes.jobs.add(job.id)

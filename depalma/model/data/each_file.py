@@ -1,0 +1,58 @@
+"""Jobs with a task for each file: which paths a task gets, and where its results are among those of its job. [pure]"""
+
+from __future__ import annotations
+
+import posixpath
+
+from depalma.model.jobs import Columns, Dependency, JobSpec
+from depalma.model.submission.map_rows import row_in
+from depalma.model.submission.map_template import filled
+
+#: The leader and each host keep the index of a tree in memory while they use it.
+MAX_FILES = 100_000
+
+
+def lacks_tasks(spec: JobSpec) -> bool:
+    """Returns whether the tasks of a job have yet to be found."""
+    return spec.each_file is not None and spec.arguments is None
+
+
+def giver_of(spec: JobSpec) -> Dependency | None:
+    """Returns the dependency on the job whose files or tasks decide the tasks of this one."""
+    return next((one for one in spec.after if one.gives_tasks), None)
+
+
+def own_paths(spec: JobSpec, argument: bytes) -> list[str]:
+    """Returns the paths that the task with this argument gets of the tree `spec.each_file.tree`.
+
+    A path may be a directory. The task finds each at that same path, from the directory in which it starts.
+    """
+    row, _ = row_in(spec.columns or Columns(), argument.decode(errors="surrogateescape"))
+    return [posixpath.normpath(filled(path, row, 0)) for path in spec.each_file.paths] if spec.each_file else []
+
+
+def files_name(spec: JobSpec, argument: bytes) -> str:
+    """Returns the directory of a task among the files of its job: its values as one path, which cannot lead out."""
+    row, _ = row_in(spec.columns or Columns(), argument.decode(errors="backslashreplace"))
+    return "/".join(part for value in row for part in value.split("/") if part not in ("", ".", ".."))
+
+
+def source_text(spec: JobSpec) -> str:
+    """Returns the value of `--each-file` that a job has, or else `source_in_words`."""
+    own, giver = spec.each_file, giver_of(spec)
+    if own is None or not own.pattern:
+        return source_in_words(spec)
+    return f"data:{own.data.name}/{own.pattern}" if own.data else f"{f'job:{giver.job}/' if giver else ''}{own.pattern}"
+
+
+def source_in_words(spec: JobSpec) -> str:
+    """Returns in words what a job has a task for."""
+    own, giver = spec.each_file, giver_of(spec)
+    if own is None:
+        return ""
+    source = f"the data set {own.data.name}" if own.data else giver.source if giver else "an earlier job"
+    if own.pattern:
+        return f"the files {own.pattern} of {source}"
+    if own.paths:
+        return f"the arguments; a task gets only its own local files, at {', '.join(own.paths)}"
+    return f"the tasks of {source}"

@@ -1,0 +1,1 @@
+"""What tasks print and report, and the advice that users get when one fails. [pure]"""

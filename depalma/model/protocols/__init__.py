@@ -1,0 +1,1 @@
+"""The messages that agents, masters and clients exchange beside JSON. [pure]"""

@@ -1,0 +1,1 @@
+"""What tasks run on: synced code, projects, their environments, and container images. [pure]"""
