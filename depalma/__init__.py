@@ -30,6 +30,7 @@ from typing import TYPE_CHECKING
 
 from depalma.common import own_variables as own_variables  # It notes the variables of this moment.
 from depalma.integrations import joblib_registration
+from depalma.upgrades import moved_modules
 
 if TYPE_CHECKING:
     from depalma.client.aio import AsyncClient
@@ -161,3 +162,4 @@ def __dir__() -> list[str]:
 
 
 joblib_registration.install()
+moved_modules.install()

@@ -23,6 +23,7 @@ REMOVED = (
     r"http: GET /v1/masters answer\.feature_level",
     r"http: POST /v1/attachments answer\.(chunked|compact_files|everywhere)",
     r"python: depalma\.accounting\.(AccountingPage|GROUPS|GroupBy)",
+    r"python: depalma\.config",
     r"python: depalma\.archive\.(?!pack\b)\w+",
     r"python: depalma\.client\.wire\.(?!FrameReader\b|ResultBatch\b|TaskResult\b)\w+",
 )

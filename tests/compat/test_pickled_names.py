@@ -1,0 +1,36 @@
+"""Functions and results that were pickled with a release find Depalma's classes under the names of that time."""
+
+from __future__ import annotations
+
+import pickle
+from pathlib import Path
+from pkgutil import resolve_name
+
+import pytest
+
+import depalma
+from tests.compat.releases import COMMITS, PREVIOUS, released
+
+#: Releases before 0.6 had these, and 0.6 did not find them either.
+GONE = {"depalma.archive:ArchiveError", "depalma.client.graphs:AsyncGraph", "depalma.model.work_folder:LeftFiles"}
+
+
+@pytest.mark.parametrize("version", COMMITS)
+def test_each_name_that_a_pickle_can_hold_is_found(version, tmp_path, tmp_path_factory):
+    program = Path(__file__).with_name("pickled_names.py")
+    names = set(released(version, tmp_path_factory).run("-P", program, folder=tmp_path).stdout.split())
+
+    assert "depalma.errors:JobFailed" in names
+    for name in names - (set() if version == PREVIOUS else GONE):
+        assert resolve_name(name).__name__ == name.partition(":")[2]
+
+
+def test_a_stored_value_has_the_classes_of_today(tmp_path, tmp_path_factory):
+    program = (
+        "import pickle, depalma; from depalma.model import MasterAddress; "
+        "print(pickle.dumps([depalma.Executor, depalma.LocalCluster, MasterAddress('m1', 'a:1', 'http://a:2')]).hex())"
+    )
+    stored = released(PREVIOUS, tmp_path_factory).run("-c", program, folder=tmp_path).stdout
+
+    address = depalma.model.MasterAddress("m1", "a:1", "http://a:2")
+    assert pickle.loads(bytes.fromhex(stored)) == [depalma.Executor, depalma.LocalCluster, address]
