@@ -31,10 +31,11 @@ def returned_structs(method):
     return [kind for kind in named if isinstance(kind, type) and issubclass(kind, msgspec.Struct)]
 
 
-public = set(filter(callable, (getattr(depalma, name) for name in dir(depalma) if not name.startswith("_"))))
+names = {name for name in (*dir(depalma), *depalma.__all__) if not name.startswith("_")}
+public = set(filter(callable, (getattr(depalma, name) for name in names)))
 classes = [kind for kind in public if isinstance(kind, type)]
 methods = [getattr(kind, name, None) for kind in classes for name in dir(kind) if not name.startswith("_")]
 structs = set()
 add_classes(msgspec.inspect.multi_type_info({kind for each in methods for kind in returned_structs(each)}), structs)
 for each in public | structs:
-    print(f"{each.__module__}:{each.__qualname__}")
+    sys.stdout.write(f"{each.__module__}:{each.__qualname__}\n")

@@ -28,9 +28,9 @@ def test_each_name_that_a_pickle_can_hold_is_found(version, tmp_path, tmp_path_f
 def test_a_stored_value_has_the_classes_of_today(tmp_path, tmp_path_factory):
     program = (
         "import pickle, depalma; from depalma.model import MasterAddress; "
-        "print(pickle.dumps([depalma.Executor, depalma.LocalCluster, MasterAddress('m1', 'a:1', 'http://a:2')]).hex())"
+        "print(pickle.dumps([depalma.Executor, depalma.LocalCluster, MasterAddress('m1', 'a', 1, 2)]).hex())"
     )
     stored = released(PREVIOUS, tmp_path_factory).run("-c", program, folder=tmp_path).stdout
 
-    address = depalma.model.MasterAddress("m1", "a:1", "http://a:2")
+    address = depalma.model.MasterAddress("m1", "a", 1, 2)
     assert pickle.loads(bytes.fromhex(stored)) == [depalma.Executor, depalma.LocalCluster, address]
