@@ -10,7 +10,7 @@ import pytest
 
 ROOT = Path(__file__).parents[3]
 PACKAGE = ROOT / "depalma"
-PAGE = (ROOT / "docs" / "architecture.md").read_text()
+PAGE = (ROOT / "docs" / "architecture.md").read_text() + (PACKAGE / "DESIGN.md").read_text()
 FILES = sorted(set(re.findall(r"`([a-z_/0-9]+\.py)`", PAGE)))
 NAMES = re.findall(r"`([a-z_/0-9]+\.py)` `(\w+)`", PAGE)
 
@@ -36,6 +36,10 @@ def test_both_ways_are_told_from_end_to_end() -> None:
 
 
 def test_each_room_is_on_the_page() -> None:
-    rooms = {f"{path.parent.name}/" for path in PACKAGE.glob("*/__init__.py")}
+    rooms = {
+        f"{path.parent.relative_to(PACKAGE)}/"
+        for below in ("", "master/", "common/", "model/", "client/")
+        for path in PACKAGE.glob(f"{below}*/__init__.py")
+    }
 
     assert sorted(room for room in rooms if f"`{room}`" not in PAGE) == []
