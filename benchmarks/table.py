@@ -2,11 +2,11 @@
 """Runs the benchmarks of docs/scale.md one after the other, and writes their tables into that page.
 
     benchmarks/table.py        on an otherwise idle machine, as root (some hosts are network namespaces)
-    benchmarks/table.py data_flow.py ports.py        measures only these, and keeps the other figures
+    benchmarks/table.py data_flow.py images.py        measures only these, and keeps the other figures
 
-It takes about 80 minutes, and 50 GB in the temporary directory. Each JSON line of a benchmark that has the key `work`
-becomes a row (see `print_row` in rows.py). The rows are saved in results.json after each benchmark, so after a failure
-only the others have to run. The page is written once all rows are from the same kind of machine and release.
+It takes about 20 minutes, and 15 GB in the temporary directory. `TABLES` chooses among the rows that the benchmarks
+print (see `print_row` in rows.py). These are saved in results.json after each benchmark, so after a failure only the
+others have to run. The page is written once all rows are from the same kind of machine and release.
 """
 
 from __future__ import annotations
@@ -32,42 +32,70 @@ BENCHMARKS = Path(__file__).resolve().parent
 RESULTS = BENCHMARKS / "results.json"
 PAGE = BENCHMARKS.parent / "docs" / "scale.md"
 BEGIN, END = "<!-- benchmarks/table.py writes from here -->\n", "<!-- to here -->\n"
-#: The commands, under the headings of their tables.
-SECTIONS = {
-    "Many short tasks": (
-        "run.py --only python_tasks,command_tasks,failover,agent_loss",
-        "latency.py --rounds 5",
-        "shell_peers.py --tasks 2000 --rounds 1",
-        "python_peers.py --only grid_search closure no_ops --rounds 1",
-    ),
-    "Futures and large results": ("data_flow.py --rounds 3",),
-    "Slow links": ("real_links.py", "real_links.py --hosts 16 --only results checkpoints"),
-    "Large files, checkpoints and data sets": (
-        "transfers.py --megabytes 2000",
-        "fan_out.py --megabytes 2000",
-        "checkpoints.py",
-        "data_sets.py --gigabytes 10 --files 200000",
-    ),
-    "Projects": ("projects.py", "environments.py"),
-    "Container images": ("images.py", "images.py --gigabytes 5"),
-    "Training and GPUs": ("reports.py", "first_collective.py", "gpu_placement.py", "kept_workers.py"),
-    "Forwarded ports": ("ports.py",),
-    "Large clusters": ("scale.py --only queue,hosts", "ranking.py"),
+#: The tables of the page. Each has commands, and of each command the work of the rows to choose or plan by.
+TABLES = {
+    "Short tasks": {
+        "shell_peers.py --tasks 2000 --rounds 1": ("`depalmactl map --wait` of 2,000 × `true`",),
+        "python_peers.py --only no_ops --rounds 1": ("20,000 no-op functions by an executor's `map`",),
+        "latency.py --rounds 5": (
+            "one call at a time, `client.submit(f).result()`",
+            "`depalmactl run -- true`, with the start of Python",
+        ),
+    },
+    "Futures and large results": {
+        "data_flow.py --rounds 3": (
+            "2,000 × `client.submit`, until all results are there",
+            "a chain of 500 calls, by futures",
+            "one result of 200 MB, `durable=False`",
+            "one result of 200 MB, durable",
+            "sum 32 arrays of 16 MB in a tree on two hosts, `durable=False`",
+            "sum 32 arrays of 16 MB in a tree on two hosts, durable",
+        ),
+    },
+    "Slow links": {
+        "real_links.py --only checkpoints spread": (
+            "8 hosts at 10 MB/s: each commits a checkpoint of 20 MB",
+            "8 hosts at 10 MB/s: each commits a checkpoint of 20 MB: from then until the masters have all",
+            "8 hosts at 10 MB/s: 40 MB from one to all",
+        ),
+    },
+    "Files and software": {
+        "checkpoints.py": (
+            "30,000 files of 1,000 bytes: save a checkpoint",
+            "30,000 files of 1,000 bytes: a job that resumes from it and ends",
+            "one file of 500 MB: save a checkpoint",
+        ),
+        "data_sets.py --gigabytes 2 --files 0": (
+            "a data set of 2 GB: add it",
+            "a data set of 2 GB: the first task on a host",
+            "a data set of 2 GB: a task on a host that has it",
+            "a data set of 2 GB: add it after a change of 1 %",
+        ),
+        "projects.py": (
+            "the first run of a project with numpy, scipy, pandas, matplotlib",
+            "run a project after an edit",
+        ),
+        "images.py": (
+            "a cold start in a Debian image, from a registry on loopback",
+            "a warm start in that image, by `depalmactl run`",
+        ),
+    },
+    "Faults and large clusters": {
+        "run.py --only failover,agent_loss": (
+            "the leader is killed, until the next acknowledged write",
+            "an agent is killed, until its task with `--survive 0` runs elsewhere",
+        ),
+        "scale.py --only queue,hosts": (
+            "a master's memory with a million queued tasks of one job",
+            "the leader's core with 1,000 agents",
+        ),
+        "ranking.py": (
+            "`show --sort`: 100,000 archived tasks in one job",
+            "`client.compare`, all rows with parameters: 100,000 archived tasks in one job",
+        ),
+    },
 }
-COMMANDS = [command for commands in SECTIONS.values() for command in commands]
-#: The work of the rows that a user would choose a system by. They come first, and stand in no other table.
-LEADING = (
-    "the first run of a project with numpy, scipy, pandas, matplotlib",
-    "run a project after an edit",
-    "the leader is killed, until the next acknowledged write",
-    "8 hosts at 10 MB/s: each commits a checkpoint of 20 MB",
-    "8 hosts at 10 MB/s: 40 MB from one to all",
-    "`depalmactl map --wait` of 2,000 × `true`",
-    "20,000 no-op functions by an executor's `map`",
-    "one call at a time, `client.submit(f).result()`",
-    "one result of 200 MB, `durable=False`",
-    "the leader's core with 1,000 agents",
-)
+COMMANDS = {command: works for commands in TABLES.values() for command, works in commands.items()}
 TIME_UNITS = ("s", "ms", "µs")
 
 
@@ -80,10 +108,11 @@ def measure(command: str) -> dict[str, Any]:
     script, *arguments = shlex.split(command)
     output = subprocess.check_output([sys.executable, BENCHMARKS / script, *arguments], text=True)
     lines = [json.loads(text) for text in output.splitlines() if text.startswith("{")]
-    rows = [line for line in lines if "work" in line]
-    if not rows:
-        sys.exit(f"{command} has printed no rows.")
-    return {"machine": facts, "rows": rows}
+    print(*lines, sep="\n", flush=True)
+    rows = {line["work"]: line for line in lines if "work" in line}
+    if missing := [work for work in COMMANDS[command] if work not in rows]:
+        sys.exit(f"{command} has printed no row for {missing[0]!r}.")
+    return {"machine": facts, "rows": [rows[work] for work in COMMANDS[command]]}
 
 
 def figure(value: float, unit: str) -> str:
@@ -125,14 +154,11 @@ def setting(result: dict[str, Any]) -> str:
 def page_part(results: Results) -> str:
     """Returns the tables of the page, after a line about the machine."""
     sync_ms = median(results[command]["machine"]["fdatasync_p50_ms"] for command in COMMANDS)
-    rows = [row | {"command": command} for command in COMMANDS for row in results[command]["rows"]]
-    by_work = {row["work"]: row for row in rows}
-    parts = [
-        f"All rows are from {setting(results[COMMANDS[0]])}. A sync of the disk takes {sync_ms:.1f} ms.",
-        table("Ten figures to choose by", [by_work[work] for work in LEADING]),
-    ]
-    for heading, commands in SECTIONS.items():
-        parts.append(table(heading, [row for row in rows if row["command"] in commands and row["work"] not in LEADING]))
+    first = results[next(iter(COMMANDS))]
+    parts = [f"All rows are from {setting(first)}. A sync of the disk takes {sync_ms:.1f} ms."]
+    for heading, commands in TABLES.items():
+        rows = [row | {"command": command} for command in commands for row in results[command]["rows"]]
+        parts.append(table(heading, rows))
     return "\n\n".join(parts)
 
 
@@ -148,7 +174,6 @@ def main() -> None:
     for command in COMMANDS:
         if script_of(command) in wanted:
             latest = results[command] = measure(command)
-            print(*latest["rows"], sep="\n", flush=True)
             RESULTS.write_text(json.dumps(results, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
 
     alike = [command for command, result in results.items() if setting(result) == setting(latest)]
