@@ -1,0 +1,1 @@
+"""How results reach a program, and become values or exceptions."""

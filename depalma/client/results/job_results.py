@@ -1,0 +1,96 @@
+"""The results of one job that have arrived, for `JobHandle` and `AsyncJobHandle`."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Callable, Sequence
+
+from depalma.errors import DepalmaError
+from depalma.model.protocols.results import TaskResult
+
+
+class JobResults:
+    """A result sink that keeps everything, by index and in order of arrival."""
+
+    def __init__(self, job: int, *, notify: Callable[[], None] | None = None) -> None:
+        self.job = job
+        self.process = os.getpid()  #: a forked child gets nothing here
+        self.by_index: dict[int, TaskResult] = {}
+        self.order: list[TaskResult] = []
+        self.state = ""  #: final state of the job; empty until then
+        self.error: Exception | None = None
+        self._changed = threading.Condition()
+        self._notify = notify  #: wakes waiters of an event loop
+
+    # ------------------------------------------------------------ sink
+
+    def deliver(self, results: Sequence[TaskResult]) -> None:
+        """Stores results that have arrived, and wakes the waiters."""
+        with self._changed:
+            for result in results:
+                earlier = self.by_index.get(result.task)
+                self.by_index[result.task] = result
+                if earlier is None or not earlier.on_host_only:  # A recomputed result is not yielded twice.
+                    self.order.append(result)
+        self._tell()
+
+    def ended(self, state: str) -> None:
+        """Notes the job's final state, and wakes the waiters. For `unknown`, they get an error."""
+        with self._changed:
+            if state == "unknown":
+                self.error = DepalmaError(f"there is no job {self.job} (any more), or its results were removed")
+            self.state = state
+        self._tell()
+
+    def broken(self, error: Exception) -> None:
+        """Notes the error that has ended the result stream, and wakes the waiters, which raise it."""
+        with self._changed:
+            self.error = error
+        self._tell()
+
+    def _tell(self) -> None:
+        """Wakes the threads and the coroutines that wait for results."""
+        with self._changed:
+            self._changed.notify_all()
+        if self._notify is not None:
+            self._notify()
+
+    # ------------------------------------------------------------ for those who wait
+
+    @property
+    def over(self) -> bool:
+        """Whether no more results will come."""
+        return bool(self.state) or self.error is not None
+
+    def ready(self, index: int) -> bool:
+        """Returns whether task `index` has ended, or no result of it can come any more."""
+        return index in self.by_index or self.over
+
+    def arrived(self, position: int) -> bool:
+        """Returns whether more than `position` results have arrived, or no more will."""
+        return len(self.order) > position or self.over
+
+    def wait(self, until: Callable[[], bool], timeout_s: float | None) -> None:
+        """Waits until a condition holds, and checks it whenever a result or the job's end arrives.
+
+        Errors: TimeoutError.
+        """
+        with self._changed:
+            if not until() and not self._changed.wait_for(until, timeout_s):
+                raise TimeoutError(f"job {self.job} has {len(self.order)} results after {timeout_s:g} s")
+
+    def at_index(self, index: int) -> TaskResult | None:
+        """Returns the result of a task; None if the job is over without one. Errors: why no results come."""
+        result = self.by_index.get(index)
+        if result is None and self.error is not None:
+            raise self.error
+        return result
+
+    def at_position(self, position: int) -> TaskResult | None:
+        """Returns the result that came at `position`; None if the job is over. Errors: why no results come."""
+        if position < len(self.order):
+            return self.order[position]
+        if self.error is not None:
+            raise self.error
+        return None
