@@ -122,7 +122,7 @@ MAY_IMPORT = {
     "agent": "blob_files config deploy event_loop files http_server images joining loop_errors security service "
     "shipping streams",
     "monitor": "agent",
-    "remote": "agent config joining security",
+    "remote": "agent config files joining security",
     "blobs": "blob_files config event_loop files scheduler security state",
     "jobarchive": "blobs event_loop state",
     "audit": "event_loop files jobarchive state",
@@ -132,12 +132,12 @@ MAY_IMPORT = {
     "leader request_trace scheduler security shipping state",
     "web": "api consensus http_server security",
     "backup": "audit blob_files blobs client config consensus deploy files history jobarchive security state",
-    "daemon": "api audit backup blobs config consensus event_loop history http_server jobarchive leader loop_errors "
-    "scheduler security state web",
+    "daemon": "api audit backup blobs config consensus event_loop files history http_server jobarchive leader "
+    "loop_errors scheduler security state web",
     "ctl": "backup blobs client config deploy files joining local security shipping streams",
     "testing": "backup consensus scheduler state",
     "__main__": "daemon",
-    "__init__": "client integrations local shipping",
+    "__init__": "client daemon integrations local shipping",
 }
 #: What runs beside the agent and must come up fast, and alone: nothing but the standard library and itself.
 ALONE = ("monitor.py", "agent/monitor/", "model/text/amounts.py", "model/attempts/shell_variables.py")
@@ -408,11 +408,16 @@ def test_tests_wait_for_what_they_need_and_do_not_sleep() -> None:
     assert not found, offences(found)
 
 
-def tracked_files() -> list[Path]:
-    listing = subprocess.run(["git", "ls-files", "-z"], cwd=ROOT, capture_output=True, check=False)
+def tracked_files(*options: str) -> list[Path]:
+    listing = subprocess.run(["git", "ls-files", "-z", *options], cwd=ROOT, capture_output=True, check=False)
     if listing.returncode != 0:
         pytest.skip("not a git checkout")
     return [ROOT / name for name in listing.stdout.decode().split("\0") if name]
+
+
+def test_git_ignores_no_source_file() -> None:
+    """Such a file would be there for its author, and missing in each clone."""
+    assert not set(MODULES) - set(tracked_files("--cached", "--others", "--exclude-standard"))
 
 
 # One letter of each is in brackets, so that this file does not find itself.

@@ -44,7 +44,7 @@ class PackedValues(Struct, frozen=True, gc=False):
         names = self.name_list()
         numbers = struct.unpack_from(f"<{min(len(names), len(self.numbers) // _DOUBLE.size)}d", self.numbers)
         last = zip(names, numbers, strict=False)
-        if isfinite(sum(numbers)):  # Then each of them is, and none needs a look of its own.
+        if all(map(isfinite, numbers)):
             return last
         return ((name, _finite(number)) for name, number in last if number != _ABSENT)
 

@@ -260,6 +260,7 @@ async def test_the_best_value_ranks_live_and_archived_tasks_and_is_unknown_for_t
         assert await ranked(bench, query) == ["2.1", "2.2", "2.0", "2.3", "1.0"]
         assert await ranked(bench, query, "caveat") == ["", "", "", "nan", "missing"]
         assert (await ranked(bench, query, "progress"))[0]["values"] == {"loss": 0.5, "min:loss": 0.1}
+        assert await ranked(bench, "jobs=1,2&ends=min:loss") == ["2.1", "2.0"]
         assert await ranked(bench, "jobs=2&sort=-max:loss") == ["2.2", "2.0", "2.1", "2.3"]
         if job in bench.master.state.jobs:
             await forget(bench, job)

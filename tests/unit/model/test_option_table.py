@@ -71,6 +71,6 @@ def test_inputs_may_come_from_a_generator(tmp_path: Path) -> None:
 
 
 def test_python_takes_the_login_name_as_the_shell_does() -> None:
-    program = "from depalma.client import specs; print(specs.fields({})['user'])"
+    program = "from depalma.client.submission import specs; print(specs.fields({})['user'])"
     environment = os.environ | {"LOGNAME": "", "USER": "alice"}
     assert subprocess.check_output([sys.executable, "-c", program], env=environment, text=True) == "alice\n"

@@ -21,6 +21,8 @@ from depalma.model.output.tail import unpack
 
 #: An answer takes no further task once it has so many bytes.
 _MOST_BYTES = 4 * 1024 * 1024
+#: Part of what a host writes into output that it has cut (agent/monitor/output_limit.py). Such output is left to it.
+_GAP_NOTE = b" bytes are missing here"
 
 
 async def contents(api: Api, request: web.Request) -> web.StreamResponse:
@@ -62,8 +64,7 @@ async def _output(api: Api, index: int, done: FinishedTask) -> TaskContents | No
 
     def whole(stream: str) -> bytes | None:
         data, begin = tail.of(stream)
-        # Output that was cut has exactly the size of the limit, and only its host tells of the gap.
-        return None if begin or len(data) >= api.services.config.settings.output_limit_bytes else data
+        return None if begin or _GAP_NOTE in data else data
 
     return TaskContents(index, done.attempt, stdout=whole("stdout"), stderr=whole("stderr"))
 

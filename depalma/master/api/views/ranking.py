@@ -292,6 +292,8 @@ class Ends(Ranking):
         self.total += 1
         values, entries = dict(result.values), self._entries
         for number, name in enumerate(self._end_names):
+            if name != plain_name(name):
+                values |= picked(result.values, name)
             tier, value = standing(index, result.state, values, name, descending=False)
             for slot, own in ((2 * number, (tier, value)), (2 * number + 1, (tier, -value))):
                 # Tasks come by job and index, so among equals the first stays, as in a ranking.
