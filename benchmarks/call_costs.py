@@ -6,6 +6,8 @@
 
 Prints one JSON line for each kind of work, with the medians of its rounds for one call: the time, and for each kind of
 process the processor time, how often it slept, and its writes to files. A master's writes are the syncs of its log.
+
+Run it with the Python of the `.venv` that bin/quickstart makes.
 """
 
 from __future__ import annotations

@@ -7,6 +7,8 @@
 Prints a table, with a line for each process that takes part in a step. `reads` and `writes` are the bytes that it has
 copied from and to files (/proc/PID/io), in multiples of the result's size; those of a client include its TLS sockets.
 Hashing, encrypting and reading through a map copy nothing, and show only in the processor time and the page faults.
+
+Run it with the Python of the `.venv` that bin/quickstart makes.
 """
 
 from __future__ import annotations
