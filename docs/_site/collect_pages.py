@@ -44,7 +44,7 @@ def as_page(file: Path) -> tuple[str, list[Path]]:
 def main() -> None:
     shutil.rmtree(COLLECTED, ignore_errors=True)
     shutil.copytree(DOCS / "images", COLLECTED / "images")
-    shutil.copy(ROOT / "depalma" / "web" / "static" / "icon.svg", COLLECTED / "images")
+    shutil.copy(ROOT / "depalma/master/web/static" / "icon.svg", COLLECTED / "images")
     waiting = list(DOCS.rglob("*.md"))
     while waiting:
         file = waiting.pop()
