@@ -8,6 +8,7 @@ import json
 import os
 import pkgutil
 import pydoc
+import re
 import shutil
 import signal
 import sys
@@ -23,6 +24,8 @@ FUNCTIONS = (
     "pread register_at_fork sched_getaffinity setsid statvfs sysconf tcgetpgrp "
     "O_CLOEXEC O_DIRECTORY O_NOFOLLOW O_NONBLOCK O_PATH WNOHANG"
 )
+#: Modules that are run and not imported, and the steps of Slurm's jobs, which run only on hosts.
+PROGRAMS = re.compile(r"\.(__main__$|hub\.program$|slurm\.steps\.)")
 SIGNALS_OF_WINDOWS = {"SIGABRT", "SIGFPE", "SIGILL", "SIGINT", "SIGSEGV", "SIGTERM"}
 
 
@@ -39,9 +42,9 @@ def main() -> None:
     from depalma.ctl.main import cli
 
     for package in ("depalma.client", "depalma.ctl"):
-        for module in pkgutil.iter_modules(import_module(package).__path__):
-            if module.name != "__main__":
-                import_module(f"{package}.{module.name}")
+        for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):
+            if not PROGRAMS.search(module.name):
+                import_module(module.name)
     assert "class LocalCluster" in pydoc.plain(pydoc.render_doc(depalma))
     sys.path[0] = os.getcwd()
     exec(sys.argv[1], {"__name__": "__main__"})
