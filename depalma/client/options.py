@@ -201,7 +201,7 @@ class JobOptions(ChangeOptions, total=False):
     """A directory in the scratch directory that follows the task to its next attempt. With `"ckpt=job:42"` it starts
     as the checkpoint of that job. Default: none."""
     checkpoint_every_s: float
-    """Commit the checkpoint this often, once its files have stopped changing. Default: only when the task asks."""
+    """Make a version of the checkpoint this often, once its files have stopped changing. Default: never."""
     checkpoint_exit_code: int
     """A command that exits with this code has its checkpoint committed, and runs again. Default: none."""
     signal: str | int

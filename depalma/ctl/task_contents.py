@@ -15,7 +15,7 @@ from depalma.model.task_states import FINAL_STATES
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import TaskContentsJson, TaskViewJson
 
-#: As `model.job_views.MAX_CONTENTS`, whose import would slow the start of `depalmactl logs`.
+#: As `model.api.job_views.MAX_CONTENTS`, whose import would slow the start of `depalmactl logs`.
 _AT_ONCE = 250
 #: By `result`, `stdout`, `stderr` and `both`. What is not here has to be asked for with a request of its own.
 Contents = dict[str, bytes]

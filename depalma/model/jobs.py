@@ -313,10 +313,10 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
         "A shell line then runs under -e -o pipefail. ckpt=job:42 goes on from that job's.")] = ""
     checkpoint_exit_code: Annotated[int, Option("--checkpoint-exit-code CODE", "whole", "long", range=EXIT_CODES,
         label="Saves on code", not_in=("notebook",),
-        help="If a task exits with this code, commit its checkpoint and run it again.")] = 0
+        help="If a task exits with this code, make a version of its checkpoint and run it again.")] = 0
     checkpoint_every_s: Annotated[float, Option("--checkpoint-every TIME", "duration", "long", range=_ANY_TIME,
         label="Saves every", not_in=("notebook",),
-        help="Commit the checkpoint this often, as soon as its files have stopped changing.")] = 0.0
+        help="Make a version of the checkpoint this often, as soon as its files have stopped changing.")] = 0.0
     warn_signal: Annotated[str, Option("--signal NAME[@TIME]", "text", "long", keyword="signal",
         label="Warning signal", not_in=("notebook",), help="Warn a task with this signal before it is evicted or "
         "reaches its time limit. USR1@120 warns 120 seconds before (default: 60).")] = ""
