@@ -10,6 +10,7 @@ import os
 import random
 import shutil
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -31,6 +32,13 @@ from tests.support.random_directories import describe
 @pytest.fixture(autouse=True)
 def _own_cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+
+
+@pytest.fixture
+def on_disk() -> Iterator[Path]:
+    """A directory whose times the cache trusts. `tmp_path` may be on tmpfs."""
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as name:
+        yield Path(name)
 
 
 def packer_of(directory: Path, **options: Any) -> TreePacker:
@@ -119,9 +127,9 @@ def test_scattered_changes_of_one_percent_send_less_than_three(tmp_path: Path, s
     assert chunks.sent_bytes < 0.03 * 1000 * size_bytes
 
 
-def test_unchanged_files_of_a_project_are_not_read_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unchanged_files_of_a_project_are_not_read_again(on_disk: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tree_packing, "_SETTLED_NS", 0)
-    source = write_files(tmp_path / "source", {"small": b"1", "deep/large": bytes(10_000)})
+    source = write_files(on_disk / "source", {"small": b"1", "deep/large": bytes(10_000)})
     digest, files = snapshot_of(source).digest, list(scan(source))
     shutil.rmtree(source)
     packer = TreePacker(source, "snapshot")
@@ -134,7 +142,7 @@ def test_unchanged_files_of_a_project_are_not_read_again(tmp_path: Path, monkeyp
 
 @pytest.mark.parametrize("lease_error", [0, errno.EINVAL], ids=["local disk", "NFS 3"])
 def test_the_cache_does_not_hide_a_write_through_a_memory_map(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lease_error: int
+    on_disk: Path, monkeypatch: pytest.MonkeyPatch, lease_error: int
 ) -> None:
     def refuse(*_: int) -> None:
         raise OSError(lease_error, os.strerror(lease_error))
@@ -142,7 +150,7 @@ def test_the_cache_does_not_hide_a_write_through_a_memory_map(
     if lease_error:
         monkeypatch.setattr(fcntl, "fcntl", refuse)
     monkeypatch.setattr(tree_packing, "_SETTLED_NS", 0)
-    source = write_files(tmp_path / "source", {"a": b"1"})
+    source = write_files(on_disk / "source", {"a": b"1"})
     with open(source / "a", "rb+") as file, mmap.mmap(file.fileno(), 0) as mapped:
         mapped[:] = b"2"
         first = snapshot_of(source)
@@ -151,8 +159,8 @@ def test_the_cache_does_not_hide_a_write_through_a_memory_map(
     assert snapshot_of(source).digest != first.digest
 
 
-@pytest.mark.parametrize("purpose", ["data set", "own files"])
-def test_data_is_read_even_if_no_time_shows_a_write(monkeypatch: pytest.MonkeyPatch, purpose: str) -> None:
+@pytest.mark.parametrize("purpose", ["data set", "own files", "snapshot"])
+def test_a_file_is_read_even_if_no_time_shows_a_write(monkeypatch: pytest.MonkeyPatch, purpose: str) -> None:
     monkeypatch.setattr(tree_packing, "_SETTLED_NS", 0)
     with tempfile.TemporaryDirectory(dir="/dev/shm") as name:
         source = write_files(Path(name), {"a": b"1"})

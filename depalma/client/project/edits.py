@@ -24,7 +24,7 @@ def local_root(name: str) -> Path | None:
 def changed_files(root: Path, digest: str) -> ApiCall[list[str]]:
     """Returns the edited and deleted files, and then the new ones. Errors: DepalmaError, OSError.
 
-    Only the snapshot's index is downloaded, and only files whose times have changed are read.
+    Only the snapshot's index is downloaded, and the cache of hashes spares unchanged files.
     """
     packer = TreePacker(root, "snapshot")
     for found in ProjectSnapshot(root).files:

@@ -22,7 +22,7 @@ import time
 import zlib
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import IO, Literal, cast
 
@@ -31,7 +31,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.common.files import chunking, links, names, walker
-from depalma.common.files.open_writers import may_have_writer
 from depalma.common.files.sparse import FileData
 from depalma.common.files.trees import (
     MAX_LAYERS,
@@ -42,6 +41,7 @@ from depalma.common.files.trees import (
     Tree,
     fingerprint_of,
 )
+from depalma.common.files.unseen_writes import devices_in_memory, may_have_writer
 from depalma.common.files.walker import Found
 from depalma.errors import ArchiveError
 from depalma.model.data.manifests import Bytes, Chunk, Manifest, chunk_hash
@@ -185,10 +185,7 @@ class TreePacker:
             return _Hashed(replace(first.entry, name=name, same_file=first.entry.name), chunks=first.chunks)
         hashed = self._known.pop(name, None)
         if hashed is None or hashed.stamp != self._stamp(found.status):
-            # Writes through a memory map may not show in the file's times yet. The hash of a recent file that may be
-            # open for writing is therefore not trusted next time.
-            is_recent = found.status.st_ctime_ns > self._settled_before_ns - _WRITE_BACK_NS
-            may_change_unseen = self._goes_by_times and is_recent and may_have_writer(found.path)
+            may_change_unseen = self._goes_by_times and self._may_change_unseen(found)
             try:
                 hashed = walker.read_file(found.path, partial(self._hash, name, progress), compact=self._compact)
             except walker.Unreadable as error:
@@ -198,6 +195,20 @@ class TreePacker:
         if inode:
             self._by_inode[inode] = hashed
         return hashed
+
+    def _may_change_unseen(self, found: Found) -> bool:
+        """Returns whether a write through a memory map could leave a file's times as they are now.
+
+        Packages are written once, by the tool that downloads them, so for them it is enough that this has ended.
+        """
+        if self._purpose == "snapshot" and (self._in_memory is None or found.status.st_dev in self._in_memory):
+            return True
+        is_recent = found.status.st_ctime_ns > self._settled_before_ns - _WRITE_BACK_NS
+        return is_recent and may_have_writer(found.path)
+
+    @cached_property
+    def _in_memory(self) -> frozenset[int] | None:
+        return devices_in_memory()
 
     def _stamp(self, status: os.stat_result) -> int:
         """Returns the value by which the cache notices that a file has changed since it was hashed."""

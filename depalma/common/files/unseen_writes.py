@@ -1,9 +1,24 @@
-"""Tells whether a file may be open for writing, which includes a writable memory map."""
+"""Tells whether a file may be written through a memory map, which its times need not show."""
 
 from __future__ import annotations
 
 import os
 import signal
+from pathlib import Path
+
+
+def devices_in_memory() -> frozenset[int] | None:
+    """Returns the devices of the file systems that are only in memory; None outside of Linux.
+
+    Linux stamps a mapped file when a page of it becomes dirty. Pages that no disk backs never do, and other systems
+    promise nothing.
+    """
+    try:
+        mounts = Path("/proc/self/mountinfo").read_bytes().splitlines()
+    except OSError:
+        return None
+    numbers = (line.split()[2] for line in mounts if b" - tmpfs " in line or b" - ramfs " in line)
+    return frozenset(os.makedev(*map(int, pair.split(b":"))) for pair in numbers)
 
 
 def may_have_writer(path: str) -> bool:
