@@ -22,7 +22,7 @@ ended() {
     local rows
     has_ended() {
         rows=$(scontrol --oneliner show job "$1" | sed -E 's/.* JobState=([A-Z_]+) .* ExitCode=([0-9:]+) .*/\1|\2/')
-        [[ ! $rows =~ PENDING|RUNNING|SUSPENDED|COMPLETING ]]
+        [[ ! $rows =~ PENDING|RUNNING|SUSPENDED|SIGNALING|COMPLETING ]]
     }
     eventually has_ended "$1"
     # The exit code of a job that was killed depends on when it is asked for.
