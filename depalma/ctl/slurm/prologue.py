@@ -39,9 +39,10 @@ MPIRUN_FUNCTIONS = tuple(
     f'BASH_FUNC_{name}%%=() {{ PATH="$DEPALMA_SCRATCH/.depalma/steps/bin:$PATH" command {name} "$@"; }}'
     for name in ("mpirun", "mpiexec")
 )
-#: With these, a login shell finds Slurm's programs although Debian's /etc/profile replaces PATH.
+_PROGRAMS = "$DEPALMA_SCRATCH/.depalma/slurm"
+#: With these, a login shell finds the job's programs, and not a real Slurm's, whatever /etc/profile does to PATH.
 SLURM_FUNCTIONS = tuple(
-    f'BASH_FUNC_{name}%%=() {{ PATH="$PATH:$DEPALMA_SCRATCH/.depalma/slurm" command {name} "$@"; }}'
+    f'BASH_FUNC_{name}%%=() {{ PATH="{_PROGRAMS}/${{_d_variant-}}:{_PROGRAMS}:$PATH" command {name} "$@"; }}'
     for name in ("srun", "scontrol", "scancel")
 )
 LOAD_FUNCTIONS = '. "$DEPALMA_SCRATCH/.depalma/slurm/job.sh"'

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import shlex
 import subprocess
 import sys
 
 import pytest
 
 from depalma.ctl.slurm.bundle import write_bundle
+from depalma.ctl.slurm.prologue import SLURM_FUNCTIONS
 
 
 @pytest.fixture
@@ -84,6 +86,16 @@ def test_a_step_has_what_its_script_has_changed_since_bash_env(shell, tmp_path, 
     said = shell("export BASH_ENV=$PWD/rc; . job.sh; begin_job 1; bash $PWD/script").splitlines()
     options = "braceexpand:errexit:hashall:interactive-comments:nounset"
     assert said == ["greeting", "mine", str(tmp_path), f"{tmp_path}/rc", options, "() {  :", "}"]
+
+
+@pytest.mark.parametrize("start", ["", "export BASH_ENV=$PWD/rc;"], ids=["plain", "with BASH_ENV"])
+def test_a_login_shell_passes_over_a_real_slurm_of_the_host(shell, tmp_path, start):
+    (tmp_path / "srun").write_text("#!/bin/sh\necho real")
+    (tmp_path / "srun").chmod(0o755)
+    (tmp_path / "rc").write_text("export ACTIVE=base")
+    (tmp_path / "script").write_text("set -u; export ACTIVE=mine PATH=$PWD:/usr/bin:/bin; srun -n1 printenv ACTIVE")
+
+    assert shell(f"{start} . job.sh; begin_job 1; env {shlex.join(SLURM_FUNCTIONS)} bash script") == "mine\n"
 
 
 @pytest.mark.parametrize("wrapper", ["mpirun.sh", "without-bash/mpirun.sh", "with-bash-env/mpirun.sh"])

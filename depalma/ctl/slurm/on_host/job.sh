@@ -42,9 +42,9 @@ begin_job() {
     export LOGNAME="${LOGNAME:-$USER}"
     _d_user=$(id -u 2>/dev/null) && export SLURM_JOB_UID="$_d_user" SLURM_JOB_GID="$(id -g)"
     if ! command -v bash >/dev/null || [ ! -x /usr/bin/env ]; then
-        PATH=$_d_bin/without-bash:$PATH
+        export _d_variant=without-bash PATH="$_d_bin/without-bash:$PATH"
     elif [ -n "$BASH_ENV" ]; then
-        PATH=$_d_bin/with-bash-env:$PATH
+        export _d_variant=with-bash-env PATH="$_d_bin/with-bash-env:$PATH"
     fi
     [ "${SLURM_DEPALMA_LIMIT_S:-0}" = 0 ] || export SLURM_JOB_END_TIME=$((SLURM_JOB_START_TIME + SLURM_DEPALMA_LIMIT_S))
     [ -z "$DEPALMA_GPUS" ] || export SLURM_JOB_GPUS="$DEPALMA_GPUS" \
