@@ -240,12 +240,11 @@ def test_the_first_is_never_delayed(make_bench, data):
             one = data.draw(WAYS)
             limit_s = data.draw(st.sampled_from([0, 8, 64, 512]))
             bench.submit(1, cpus=one.cpus, gpus=one.gpus, timeout_s=limit_s, grace_s=0)
-        for host, ref in bench.dispatch():
-            ends[ref] = host, bench.now + (bench.state.jobs[ref[0]].spec.timeout_s or 10_000)
-        if first.running:
-            break
-        assert bench.now <= by + SLACK_S
-        bench.tick(16)
-        for ref in [ref for ref, (_, at) in ends.items() if at <= bench.now]:
+        moment = bench.now  # Each command moves the clock, so tasks end only now, right before the round.
+        for ref in [ref for ref, (_, at) in ends.items() if at <= moment]:
             host, _ = ends.pop(ref)
             bench.finish(ref, host=host)
+        for host, ref in bench.dispatch():
+            ends[ref] = host, bench.now + (bench.state.jobs[ref[0]].spec.timeout_s or 10_000)
+        assert first.running or moment <= by + SLACK_S
+        bench.tick(16)
