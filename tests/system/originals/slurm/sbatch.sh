@@ -316,7 +316,8 @@ sbatch_begin_and_deadline() {
 }
 
 sbatch_time_limit() {
-    batch --time=0:10 <<<'trap "echo warned; exit" TERM; sleep 300 & wait'
+    # Slurm signals children first, so the script must outlive its child.
+    batch --time=0:10 <<<'trap "echo warned; exit" TERM; while :; do sleep 1 & wait; done'
 }
 
 sbatch_seconds_of_a_time_limit() {

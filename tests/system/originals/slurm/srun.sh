@@ -33,7 +33,7 @@ srun_opens_its_files_before_chdir() {
 srun_options_of_its_step() {
     srun --nodes=2 --ntasks=4 --ntasks-per-node=2 --distribution=cyclic --unbuffered --exact --overlap --mpi=none --preserve-env \
         sh -c 'echo $SLURM_PROCID $SLURM_NODEID' | sort
-    srun --ntasks=2 --kill-on-bad-exit sh -c '[ $SLURM_PROCID = 0 ] || exit 3; sleep 200; echo survived'
+    srun --ntasks=2 --kill-on-bad-exit sh -c '[ $SLURM_PROCID = 0 ] || exit 3; sleep 200 && echo survived'
     echo $(($? != 0))
 }
 
@@ -143,15 +143,15 @@ END
 step_wait() {
     batch --ntasks=2 <<'END'
 # Slurm may overlook a task that exits while the others are still starting.
-srun --wait=1 sh -c 'sleep 2; [ $SLURM_PROCID = 0 ] || exit 3; sleep 25; echo survived'; echo "exit $?"
-SLURM_WAIT=1 srun sh -c 'sleep 2; [ $SLURM_PROCID = 0 ] || exit 0; sleep 25; echo survived'; echo "exit $?"
+srun --wait=1 sh -c 'sleep 2; [ $SLURM_PROCID = 0 ] || exit 3; sleep 25 && echo survived'; echo "exit $?"
+SLURM_WAIT=1 srun sh -c 'sleep 2; [ $SLURM_PROCID = 0 ] || exit 0; sleep 25 && echo survived'; echo "exit $?"
 srun --wait=0 sh -c '[ $SLURM_PROCID = 0 ] || exit 3; sleep 1; echo survived'; echo "exit $?"
 END
 }
 
 step_bad_exit() {
     batch --ntasks=2 <<'END'
-task='[ $SLURM_PROCID = 0 ] || exit 3; sleep $0; echo survived'
+task='[ $SLURM_PROCID = 0 ] || exit 3; sleep $0 && echo survived'
 srun sh -c "$task" 1; echo "exit $?"
 srun --kill-on-bad-exit=0 sh -c "$task" 1; echo "exit $?"
 srun --kill-on-bad-exit sh -c "$task" 25; echo $(($? != 0))
