@@ -13,6 +13,7 @@ later_programs=(
   faketime:faketime nginx:nginx-light tinyproxy:tinyproxy-bin sshd:openssh-server tcsh:tcsh fish:fish cron:cron
   pkaction:polkitd dbus-daemon:dbus '/lib/*/security/pam_systemd.so:libpam-systemd' '/usr/lib/*/libEGL.so.1:libegl1'
   '/usr/lib/*/libvulkan.so.1:libvulkan1' '/usr/lib/*/libOpenCL.so.1:ocl-icd-libopencl1' certutil:libnss3-tools
+  cc:gcc /usr/include/time.h:libc6-dev
 )
 
 # install_suite NAME: all suites but `quick` build on what the first stage needs.

@@ -15,6 +15,7 @@ import depalma
 _ROOT = Path(depalma.__file__).parents[1]
 #: tool → its Debian package
 TOOLS = {
+    "cc": "gcc",
     "ip": "iproute2",
     "nft": "nftables",
     "tc": "iproute2",

@@ -7,11 +7,10 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from pathlib import Path
 from typing import Any
 
+from chaos import shifted_clock
 from chaos.load import Caller
-from chaos.requirements import faketime_library
 from chaos.scenarios.crash import rejoined
 from chaos.scenarios.registry import scenario
 from chaos.slow import slowed
@@ -27,34 +26,21 @@ def _trial_with_lease(sizes: Mapping[str, Any], *arguments: Any, **options: Any)
 # The short form shares its machine with other tests. Its lease is longer than any stall and far shorter than a jump,
 # so that only a clock can cost a host.
 @scenario("F17", "wall clocks jump by an hour", short={"jumps": 4, "each_s": 2.0, "lease_s": 300.0},
-          whole={"jumps": 20, "each_s": 5.0, "lease_s": 3.0}, needs=("faketime",), trial=_trial_with_lease)  # fmt: skip
+          whole={"jumps": 20, "each_s": 5.0, "lease_s": 3.0}, needs=("cc",), trial=_trial_with_lease)  # fmt: skip
 def jump_clocks(trial: Trial, jumps: int, each_s: float, lease_s: float) -> None:
     """The wall clocks of two masters and an agent jump by an hour, on which nothing may depend."""
-    jumping = ["m1", "m2", "h1"]
-    for name in jumping:
-        clock = _set_clock(trial, name, 0)
-        trial.cluster.environ[name] = {
-            "LD_PRELOAD": str(faketime_library()),
-            "FAKETIME_TIMESTAMP_FILE": str(clock),
-            "FAKETIME_NO_CACHE": "1",
-            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-        }
+    shifts = {name: trial.directory / f"clock-{name}" for name in ("m1", "m2", "h1")}
+    for name, shift in shifts.items():
+        trial.cluster.environ[name] = {"LD_PRELOAD": str(shifted_clock.build(shift.with_suffix(".so"), shift))}
     trial.begin()
     began_s = time.monotonic()
     for i in range(jumps):
-        for name in jumping:
+        for shift in shifts.values():
             seconds = trial.random.choice([-3600, 0, 3600]) if i < jumps - 1 else 0
-            _set_clock(trial, name, seconds)
+            shifted_clock.set_shift(shift, seconds)
         trial.run_for(each_s)
     trial.expect("leader changes", trial.watch.changes(began_s), 2, "")
     trial.require("lost" not in _host_states(trial), f"a clock that jumped cost a host: {_host_states(trial)}")
-
-
-def _set_clock(trial: Trial, name: str, seconds: int) -> Path:
-    """Sets the offset of a process's wall clock; atomically, since an empty file would be an offset too."""
-    clock, temporary = trial.directory / f"clock-{name}", trial.directory / f"clock-{name}.tmp"
-    temporary.write_text(f"{seconds:+d}")
-    return temporary.rename(clock)
 
 
 def _host_states(trial: Trial) -> list[str]:

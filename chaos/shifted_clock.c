@@ -1,12 +1,27 @@
 /* Preloaded into a process, this moves its wall clock by SHIFT_S seconds, which the compiler is given.
+ * Given SHIFT_LINK instead, it reads the seconds anew each time, from the text of that symbolic link.
  *
  * libfaketime does the same, but also rewrites sleeps and timers, and breaks those of Python and of the monitor.
  */
 #define _GNU_SOURCE
+#include <errno.h>
+#include <stdlib.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
 #include <time.h>
 #include <unistd.h>
+
+#ifdef SHIFT_LINK
+#define SHIFT_S shift_in_link()
+
+static long shift_in_link(void) {
+    char text[24] = "";
+    int callers_errno = errno;
+    long seconds = readlink(SHIFT_LINK, text, sizeof text - 1) > 0 ? atol(text) : 0;
+    errno = callers_errno;
+    return seconds;
+}
+#endif
 
 int clock_gettime(clockid_t clock, struct timespec *now) {
     int result = syscall(SYS_clock_gettime, clock, now);
