@@ -17,6 +17,7 @@ from __future__ import annotations
 import contextlib
 import glob
 import os
+import re
 import secrets
 import tarfile
 from collections.abc import Iterator
@@ -117,6 +118,12 @@ class EnvironmentDirectory:
         names = glob.glob("lib/python*/site-packages/*.dist-info", root_dir=environment)
         names += [name for name in (FILE_LIST, "bin/python") if os.path.exists(environment / name)]
         return os.fsencode("\n".join(sorted(names)))
+
+    def version_of(self, digest: str, package: str) -> str:
+        """Returns the version of a package that was installed in a complete environment; empty if it has none."""
+        pattern = rf"/{re.escape(package)}-([^/-]+)\.dist-info$"
+        found = re.search(pattern, os.fsdecode((self._ready / digest).read_bytes()), re.MULTILINE)
+        return found[1] if found else ""
 
     def activation(self, digest: str) -> bytes:
         """Returns the stored variables that activate a conda environment; empty bytes for any other environment."""

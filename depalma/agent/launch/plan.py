@@ -75,6 +75,8 @@ class LaunchPlan:
         self.interpreter = sys.executable  #: the Python of workers
         self.package_directory = _PACKAGE_DIRECTORY  #: where that Python finds the package `depalma`
         self.code_directory = ""  #: the first entry of a worker's `sys.path`
+        #: Returns the version of a package in the job's Python environment; empty if that is not known.
+        self.version_of: Callable[[str], str] = lambda package: ""
         self.has_staged_files = False  #: a prepared directory becomes the scratch directory
         self.has_own_root = False  #: the processes do not see the host's root directory
 

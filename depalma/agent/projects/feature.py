@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sysconfig
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -71,7 +72,9 @@ class ProjectFeature(Feature):
         is_conda = os.path.lexists(f"{prefix}/conda-meta")
         plan.interpreter = f"{prefix}/bin/python"
         plan.variables.set(Source.TASK, {"CONDA_PREFIX" if is_conda else "VIRTUAL_ENV": prefix})
-        activated = activation.decode(EnvironmentDirectory(self._root, user).activation(digest))
+        directory = EnvironmentDirectory(self._root, user)
+        plan.version_of = partial(directory.version_of, digest)
+        activated = activation.decode(directory.activation(digest))
         activated["PATH"] = f"{activated.get('PATH', '')}:{prefix}/bin"
         activation.apply(activated, plan.variables)
 

@@ -16,6 +16,7 @@ from depalma.model.data.checkpoints import Checkpoint, CommitWarning, RankFiles
 from depalma.model.data.job_paths import SubmitDirectory
 from depalma.model.data.task_parts import Part
 from depalma.model.jobs import Alternative
+from depalma.model.machines.gpu_fractions import WHOLE, parts_of
 from depalma.model.machines.gpus import Card
 from depalma.model.machines.hosts import HealthReport
 from depalma.model.machines.lease import SurvivalRule
@@ -371,6 +372,10 @@ class Assignment(Struct, frozen=True, array_like=True, gc=False):
     checkpoint_origin: str = ""  #: how that version came about
     checkpoint_values: LastValues = ()  #: what the task had reported last then, and the extremes of all its attempts
     has_planned_version: bool = False  #: an earlier attempt has committed, or that version is of an interval
+
+    def held_parts(self, spec: JobSpec) -> int:
+        """Returns the hundredths that an attempt with GPUs has of each of them."""
+        return self.gpu_parts or parts_of(spec.gpus) % WHOLE or WHOLE
 
 
 class JobOutput(Struct, frozen=True, array_like=True, gc=False):

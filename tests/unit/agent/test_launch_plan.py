@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from depalma.agent.checkpoints.feature import CheckpointFeature
 from depalma.agent.core.worker_key import THREAD_VARIABLES, WorkerKey
+from depalma.agent.environments.directory import EnvironmentDirectory
 from depalma.agent.gangs.feature import GangFeature
 from depalma.agent.gpus.feature import GpuFeature
 from depalma.agent.hub.cache import confusion_problem
@@ -30,6 +31,7 @@ from depalma.model.data.hub import HubPin
 from depalma.model.data.job_paths import SubmitDirectory
 from depalma.model.data.path_claims import data_paths
 from depalma.model.jobs import DataVersion, Parent, Payload
+from depalma.model.machines.gpus import Card
 from tests.support.launch_plans import attempt_of, plan_of
 
 
@@ -209,3 +211,39 @@ def test_two_revisions_of_a_data_set_need_a_path(path, is_refused):
     old = replace(new, name="hf://datasets/a/b@v1", path=path, hub=replace(new.hub, commit="f" * 40))
     spec = JobSpec(kind="command", argv=("true",), data=(new, old))
     assert ("whatever revision" in confusion_problem(spec.data, data_paths(spec))) == is_refused
+
+
+def share_variables(torch="", card_gib=100, gpus=0.2, **options):
+    plan = plan_of(JobSpec(kind="command", argv=("true",), gpus=gpus, **options))
+    plan.version_of = {"torch": torch}.get
+    GpuFeature().add_to(plan)
+    attempt = attempt_of(plan, gpus=(0,), cards=(Card("GPU-1", "A100", card_gib << 30),))
+    variables = plan.command(attempt, {}).variables
+    return {name: value for name, value in variables.items() if name.startswith(("XLA_", "TF_FORCE", "PYTORCH_"))}
+
+
+def test_libraries_are_kept_within_a_share_unless_the_job_says_otherwise():
+    growing = {"XLA_PYTHON_CLIENT_PREALLOCATE": "false", "TF_FORCE_GPU_ALLOW_GROWTH": "true"}
+    assert share_variables() == growing | {"XLA_PYTHON_CLIENT_MEM_FRACTION": "0.1900"}
+    assert share_variables(card_gib=10)["XLA_PYTHON_CLIENT_MEM_FRACTION"] == "0.1600"
+    assert share_variables("2.11.0", gpus=1) == {}
+    own = {"XLA_PYTHON_CLIENT_PREALLOCATE": "true", "XLA_CLIENT_MEM_FRACTION": ".1", "PYTORCH_CUDA_ALLOC_CONF": "a:b"}
+    assert share_variables("2.11.0", env=own) == growing | own
+
+
+@pytest.mark.parametrize(
+    ("version", "is_limited"),
+    [("", False), ("2.9.1", False), ("2.10.0a0+nv25", False), ("2.10.0+cu130", True), ("3.0.0.dev1", True)],
+)
+def test_pytorch_gets_its_limit_only_if_it_is_known_to_have_the_key(version, is_limited):
+    expected = "per_process_memory_fraction:0.1900" if is_limited else None
+    assert share_variables(version).get("PYTORCH_ALLOC_CONF") == expected
+
+
+def test_the_version_of_a_package_is_that_of_the_complete_environment(tmp_path):
+    directory = EnvironmentDirectory(tmp_path, "ann")
+    directory.create()
+    for name in ("functorch-1.0", "torch-2.11.0+cu130", "torchvision-0.26.0"):
+        (directory.own / f"abc/lib/python3.14/site-packages/{name}.dist-info").mkdir(parents=True)
+    directory.mark_ready("abc")
+    assert [directory.version_of("abc", name) for name in ("torch", "jax")] == ["2.11.0+cu130", ""]
