@@ -86,6 +86,7 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--name", help="this host's name: of the cluster file, or by `host add`")
     parser.add_argument("--join", metavar="STRING", help="join with what `host invite` printed; -: read it from stdin")
     parser.add_argument("--join-wait", type=float, default=60.0, metavar="S", help="how long to look for a leader (60)")
+    parser.add_argument("--no-cards", action="store_true", help="leave the GPUs to another agent of this machine")
     parser.add_argument("--log-level", default="info", choices=["debug", "info", "warning", "error"])
     args = parser.parse_args(words)
     if args.join is None and (args.config is None or args.name is None):
@@ -104,7 +105,7 @@ def main(argv: list[str] | None = None) -> None:
         directory = Path(config.secrets).expanduser()
         token = cluster_file.read_agent_token(file.parent / directory)
         trust = _trust(file.parent / directory, speaks_tls=config.scheme == "https")
-        code = asyncio.run(_run(Agent(config, host, token, trust, file)))
+        code = asyncio.run(_run(Agent(config, host, token, trust, file, offers_cards=not args.no_cards)))
     except joining.JoinFailed as error:
         log.error("%s", error)
         code = EXIT_REFUSED if error.refused else EXIT_CUT_OFF

@@ -84,8 +84,18 @@ _TELL_IDLE_S = 1.0
 class Agent:
     """One agent process; `run` is all of its life."""
 
-    def __init__(self, config: ClusterConfig, host: HostConfig, token: str, trust: Trust | None, file: Path) -> None:
+    def __init__(
+        self,
+        config: ClusterConfig,
+        host: HostConfig,
+        token: str,
+        trust: Trust | None,
+        file: Path,
+        *,
+        offers_cards: bool,
+    ) -> None:
         self._file = file
+        self._offers_cards = offers_cards
         self._config = config
         self._trust = trust
         self._settings = config.settings
@@ -134,6 +144,7 @@ class Agent:
                 incarnations=self._incarnations,
                 inheritance=self._inheritance,
                 reserve=self._reserve,
+                offers_cards=self._offers_cards,
             )
             self._actions = self._action_table()
             self._handling = False  # all parts exist, so events can be handled from here on
@@ -499,6 +510,8 @@ class Agent:
     async def _upload(self, action: ev.Upload) -> None:
         """Uploads the results of an ended attempt, after committing the checkpoint that it has left, if any."""
         try:
+            if action.blames_neighbours and (report := self._core.uploading.get(action.attempt)) is not None:
+                await self._parts.gpus.blame_neighbour(self._core.attempts[action.attempt], report)
             problem = await self._parts.committer.at_exit(action.attempt) if action.checkpoint else ""
             await self._parts.task_data.upload(action, problem)
         finally:

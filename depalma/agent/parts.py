@@ -126,7 +126,9 @@ class AgentParts:
         incarnations: Incarnations,
         inheritance: Inheritance | None,
         reserve: Ballast,
+        offers_cards: bool,
     ) -> None:
+        self._offers_cards = offers_cards
         self._driver = driver
         self._deliver = driver.deliver
         self._core = core
@@ -171,7 +173,7 @@ class AgentParts:
 
     def _make_host_checks(self) -> None:
         """Makes the parts that measure the host's health and load."""
-        gpus = GpuMeter()
+        gpus = GpuMeter(tasks_below=lambda: self.link.pid, offers_cards=self._offers_cards)
         self.facts = msgspec.structs.replace(self.facts, finds_cards=gpus.has_driver)
         self.health = HealthChecks(self._root, self._host.name, self._settings, gpus.problem, self._tell_health)
         self._hanging = HangingTasks(self.sampler, self._settings.health_interval_s)

@@ -2,13 +2,28 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
+
+from depalma import Client, LocalCluster
+from tests.support import other_account
+from tests.system.calm import CALM, START_S
 
 NO_PERMISSION, GPU_IS_LOST, VERSION_MISMATCH = 4, 15, 18
 PROHIBITED, EXCLUSIVE_PROCESS = 2, 3
 GEFORCE = 5
+_OF_DRIVER = ("LD_LIBRARY_PATH", "CUDA_VISIBLE_DEVICES")
+
+
+def build_card_user(directory: Path) -> str:
+    """Compiles card_user.c, and returns the path of the program."""
+    program = directory / "card_user"
+    subprocess.run(["gcc", "-o", program, Path(__file__).with_name("card_user.c"), "-ldl"], check=True)
+    return str(program)
 
 
 class Device(NamedTuple):
@@ -34,6 +49,8 @@ class Nvml:
 
     def add_compute_libraries(self) -> None:
         """Adds stand-ins for CUDA and HIP."""
+        (self.directory / "processes").mkdir()
+        (self.directory / "processes").chmod(0o777)
         for library in ("libcuda.so.1", "libamdhip64.so"):
             self._compile("compute_stand_in.c", library)
 
@@ -76,3 +93,16 @@ class Nvml:
     def _write(self, name: str, text: str) -> None:
         (self.directory / "new").write_text(text)
         (self.directory / "new").rename(self.directory / name)
+
+
+@contextmanager
+def cluster_of_account(top: Path, kind: str, *shared: Path) -> Iterator[tuple[LocalCluster, Client]]:
+    """Yields a cluster whose one host has no root and this kind of sandbox, and a client of the user `ann`."""
+    (top / "agent").mkdir(parents=True)
+    settings = CALM | {"run_as": "person" if kind == "accounts" else "agent", "shared_folders": list(map(str, shared))}
+    with LocalCluster(1, 1, slots=4, directory=top / "cluster", settings=settings, start_s=START_S) as cluster:
+        variables = [f"{name}={os.environ[name]}" for name in _OF_DRIVER if name in os.environ]
+        cluster._close_fork_server()  # A fork would ignore the program that changes the account.
+        other_account.restart_agent(cluster, "h1", kind, variables)
+        with cluster.client() as root, Client(cluster.masters, token=root.add_user("ann").token, ca=cluster.ca) as ann:
+            yield cluster, ann

@@ -6,6 +6,7 @@
  *   use     lines of PID UUID MIB PERCENT KIND (C or G). The last one of a living process on a device counts.
  *   driver  VERSION CUDA BRAND, such as `550.54.15 12040 5`. Without this file, the driver does not tell them.
  *   fault   `hang`, `slow`, `crash`, or the code that nvmlInit returns.
+ * Programs that use the stand-in for CUDA are listed too (stand_in_processes.h).
  * With INIT_ERROR, which is given to the compiler too, this library fails whatever the files say.
  */
 #include <signal.h>
@@ -13,6 +14,8 @@
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
+
+#include "stand_in_processes.h"
 
 enum { SUCCESS, UNINITIALIZED, INVALID_ARGUMENT, NOT_SUPPORTED, NOT_FOUND = 6, INSUFFICIENT_SIZE };
 enum { MOST = 64, MIG_PLACES = 7 };
@@ -65,6 +68,10 @@ int nvmlInitWithFlags(unsigned flags) {
         if (getpgid(use.pid) >= 0) note_use(word, use);
     }
     fclose(file);
+
+    Process processes[MOST_PROCESSES];
+    for (Process *each = processes + other_processes(processes); each-- > processes;)
+        note_use(devices[each->record.card].uuid, (Use){each->pid, 0, each->record.bytes, 'C'});
 
     if ((file = fopen(HOME_DIR "/driver", "r"))) {
         fscanf(file, "%79s %d %d", driver_version, &cuda_version, &brand);

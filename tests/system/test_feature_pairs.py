@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import runpy
+import signal
 import socket
 from collections.abc import Iterator
 from concurrent.futures import Future
@@ -115,6 +116,10 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
             cluster.client() as shared,
             Client(cluster.masters, token=shared.add_user("ann").token, ca=cluster.ca) as ann,
         ):
+            # The stand-in is to count as a card of each host, as if they were two machines.
+            cluster.kill("h2", signal.SIGTERM)
+            next(each for each in cluster.processes if each.id == "h2").argv.remove("--no-cards")
+            cluster.restart("h2", wait_s=START_S)
             shared.add_data("images", write(directory / "images", {"label": "cat"}))
             shared.set_data("images", readers="all")
             yield Lab(shared, ann, cluster.token_file)

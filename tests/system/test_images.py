@@ -14,7 +14,7 @@ import tarfile
 import tempfile
 import urllib.request
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 import psutil
@@ -23,8 +23,7 @@ import pytest
 from depalma import Client, HostMismatch, JobFailed, JobHandle, LocalCluster
 from depalma.client.routes import plain
 from depalma.errors import ConfigError, Rejected
-from tests import workstation
-from tests.support.directories import paths_below
+from tests.support import other_account
 from tests.support.gpus import Device, Nvml
 from tests.support.images import (
     LOGIN,
@@ -109,7 +108,7 @@ def app_with_client(registry, layout, top) -> str:
 
 @contextmanager
 def cluster_without_root(start_cluster, top: Path, hosts: int, kind: str = "namespaces") -> Iterator[LocalCluster]:
-    """Each host has a GPU."""
+    """The first host has a GPU."""
     (top / "agent").mkdir(parents=True)
     Nvml(top / "driver", Device("GPU-1111", "A100", 40))
     settings = CALM | {"shared_folders": [str(top / "driver")], "run_as": "person" if kind == "accounts" else "agent"}
@@ -137,14 +136,8 @@ def own(start_cluster, top, tmp_path) -> Iterator[LocalCluster]:
 
 
 def restart_without_root(cluster: LocalCluster, host: str, kind: str = "namespaces", variables=()) -> None:
-    top, entry = cluster.directory.parent, next(each for each in cluster.processes if each.id == host)
-    cluster.kill(host, signal.SIGTERM)
-    for path in (cluster.directory, *paths_below(cluster.directory)):
-        with suppress(FileNotFoundError):
-            os.lchown(path, workstation.AGENT, workstation.AGENT)
-    wrapper = [sys.executable, workstation.__file__, kind, str(top), "/usr/bin/env", f"LD_LIBRARY_PATH={top}/driver"]
-    entry.argv = [*wrapper, *variables, *entry.argv[entry.argv.index("-m") - 1 :]]
-    cluster.restart(host, wait_s=START_S)
+    driver = f"LD_LIBRARY_PATH={cluster.directory.parent}/driver"
+    other_account.restart_agent(cluster, host, kind, [driver, *variables])
 
 
 def directory_of(cluster: LocalCluster, host: str) -> Path:

@@ -112,7 +112,8 @@ def cluster(start_cluster, tmp_path_factory) -> Iterator[LocalCluster]:
             driver = top / entry.id
             install_driver(driver, *DRIVERS[entry.id])
             made.kill(entry.id, signal.SIGTERM)
-            entry.argv = ["/usr/bin/env", f"LD_LIBRARY_PATH={driver}", f"XDG_DATA_DIRS={driver}", *entry.argv]
+            words = [word for word in entry.argv if word != "--no-cards"]  # Each host has a driver of its own.
+            entry.argv = ["/usr/bin/env", f"LD_LIBRARY_PATH={driver}", f"XDG_DATA_DIRS={driver}", *words]
             made.restart(entry.id, wait_s=START_S)
         yield made
     finally:

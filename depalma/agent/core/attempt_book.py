@@ -90,7 +90,8 @@ class AttemptBook:
         result = report.result if report.result is not None and report.result.digest else Payload()
         due = report.tail is not None and report.tail.is_due
         directory = report.directory if report.directory is not None and report.directory.is_due else None
-        if not (result.digest or outputs or due or directory or attempt.exit_version):
+        blames = outcomes.may_be_neighbours_fault(attempt, report)
+        if not (result.digest or outputs or due or directory or attempt.exit_version or blames):
             self.drop(attempt)
             self.ready_reports.append(outcomes.with_notes(attempt, report))
             return
@@ -114,6 +115,7 @@ class AttemptBook:
                 durable,
                 named,
                 may_lack,
+                blames,
             )
         )
         # A failed commit makes a success a failure, and a good one makes the checkpoint exit code a move.

@@ -356,6 +356,7 @@ class LocalAttempt:
         "limit_code",
         "loss",
         "missing_needs",
+        "neighbours_fault",
         "notice",
         "outliving",
         "polls",
@@ -407,6 +408,7 @@ class LocalAttempt:
         self.system_exit: int | None = None  #: the code with which its function has called `sys.exit`
         self.was_terminated = False  #: see `ProcessExit`
         self.loss = ""  #: files that it has written are known to be dropped or cut, so it fails with this error
+        self.neighbours_fault = ""  #: once it has failed: which task had more than its part of their card
         self.exited_ago_s = 0.0  #: how long after its exit the monitor has told of it; the runner sets it
         self.undisturbed_until_s = 0.0  #: it is known to have been neither warned nor stopped before this time
         self.exit_version = ""  #: once it has ended: the origin of the version that it leaves, if any
@@ -553,6 +555,7 @@ class Upload(Action, frozen=True):
     durable: bool = True  #: False: the result stays on this host
     named_files: tuple[str, ...] = ()  #: patterns of its outputs; what is not uploaded of them stays on this host
     may_lack_outputs: bool = False  #: another member of its gang may write them, which the masters check
+    blames_neighbours: bool = False  #: it has failed on a shared card, so first look whether another task is at fault
 
 
 class KeepReports(Action, frozen=True):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from signal import SIGKILL, SIGTERM, Signals
+from signal import SIGHUP, SIGINT, SIGKILL, SIGTERM, Signals
 
 import msgspec
 from msgspec.structs import replace
@@ -18,6 +18,7 @@ from depalma.model.attempts import faults
 from depalma.model.attempts.faults import Fault
 from depalma.model.attempts.reports import ERROR_CODES
 from depalma.model.data.checkpoints import EXIT, SIGNAL, with_checkpoint_problem
+from depalma.model.machines.gpu_fractions import WHOLE
 from depalma.model.output.lines import exception_in
 
 LEASE_EXPIRED = "its host heard no leader for longer than the task may go on without one"
@@ -117,12 +118,23 @@ def died_with_worker(attempt: LocalAttempt, event: ev.WorkerEnded, age_s: float)
     return _without_version(report, problem) if problem else report
 
 
+def may_be_neighbours_fault(attempt: LocalAttempt, report: Report) -> bool:
+    """Returns whether an attempt's own program has failed on a card that it shares with other tasks."""
+    if report.outcome != "failed" or report.error_code or report.fault is not None or not attempt.argument.cards:
+        return False
+    is_from_outside = report.signal in (SIGHUP, SIGINT, SIGKILL, SIGTERM)  # A full card causes none of these.
+    return not is_from_outside and attempt.argument.held_parts(attempt.job.spec) < WHOLE
+
+
 def after_upload(attempt: LocalAttempt, report: Report, event: ev.Uploaded) -> Report:
     """Returns a report with what was uploaded for it, or with why that has failed."""
     if event.result is not None:
         report = msgspec.structs.replace(report, result=event.result)
     if attempt.exit_version:
         report = _after_version(attempt, report, event.checkpoint_problem)
+    if attempt.neighbours_fault and report.outcome == "failed":
+        error = f"{report.error.rstrip()}; meanwhile, {attempt.neighbours_fault}"
+        report = replace(report, error=error, exception=None, fault=Fault(faults.GPU_NEIGHBOUR))
     if event.error:
         report = msgspec.structs.replace(
             report, outcome="failed", error=event.error, exception=None, error_code=event.error_code, result=None

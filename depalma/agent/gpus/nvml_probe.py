@@ -33,6 +33,8 @@ _BRANDS = (
     "quadrortx", "nvidiartx", "nvidia", "geforcertx", "titanrtx",
 )  # fmt: skip
 _PR_SET_PDEATHSIG = 1
+#: The agent looks at the newest reading once a second, and so may miss one. The next one then covers its time too.
+_LEAST_SPAN_US = 3_000_000
 
 
 def read_driver(since_us: int) -> DriverReading:
@@ -184,7 +186,7 @@ def main() -> None:
     for line in sys.stdin:
         now_us = time.time_ns() // 1000
         if (child := os.fork()) == 0:
-            _answer_once(float(line), since_us)
+            _answer_once(float(line), min(since_us, now_us - _LEAST_SPAN_US))
             os._exit(0)
         since_us = now_us
         if code := os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]):

@@ -5,23 +5,18 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from depalma.model import JobSpec
-from depalma.model.machines.gpu_fractions import WHOLE, parts_of
+from depalma.model.machines.gpu_fractions import WHOLE
 from depalma.model.protocols.agents import Assignment
 
 #: ROCm filters twice: its runtime by ROCR, and then HIP by its own variable or else by CUDA's.
 CUDA, ROCR, HIP = "CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES"
 
 
-def held_parts(assignment: Assignment, spec: JobSpec) -> int:
-    """Returns the hundredths that an attempt with GPUs has of each of them."""
-    return assignment.gpu_parts or parts_of(spec.gpus) % WHOLE or WHOLE
-
-
 def gpu_variables(assignment: Assignment, spec: JobSpec, inherited: Mapping[str, str]) -> dict[str, str]:
     """Returns the variables of an attempt that has GPUs. `inherited` is the agent's environment."""
     numbers, cards = assignment.gpus, assignment.cards
     variables = {"DEPALMA_GPUS": ",".join(map(str, numbers)), "CUDA_DEVICE_ORDER": "PCI_BUS_ID"}
-    if (parts := held_parts(assignment, spec)) < WHOLE:
+    if (parts := assignment.held_parts(spec)) < WHOLE:
         variables["DEPALMA_GPU_SHARE"] = str(parts / WHOLE)
     if cards:
         variables["DEPALMA_GPU_UUIDS"] = ",".join(card.uuid for card in cards)

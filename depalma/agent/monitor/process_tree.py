@@ -389,3 +389,11 @@ def read(path: str) -> bytes:
         return b""
     finally:
         os.close(handle)
+
+
+def is_outside(pid: int, top: int) -> bool:
+    """Returns whether a process is known to live outside the process tree below `top`."""
+    while pid != top and (found := stat(pid)) is not None:
+        if not (pid := found.ppid):
+            return True
+    return False

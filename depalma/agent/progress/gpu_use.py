@@ -37,12 +37,12 @@ class GpuRecord(Struct):
         return GpuUse(self.busy_s and round(self.busy_s, 1), self.peak_memory_bytes)
 
     def excess(self, card: Card, parts: int) -> str:
-        """Returns a message if the attempt uses more memory than its `parts` (hundredths) of a shared card."""
+        """Returns both amounts in words if the attempt uses more than its `parts` (hundredths) of a shared card."""
         limit_bytes, used_bytes = card.memory_bytes * parts // WHOLE, self.now[0].memory_bytes or 0
         if parts == WHOLE or not 0 < limit_bytes < used_bytes:
             return ""
         used, limit = size_text(used_bytes), size_text(limit_bytes)
-        return f"GPU memory limit exceeded: it used {used}, and its part of the card is {limit}"
+        return f"it used {used}, and its part of the card is {limit}"
 
     def warning(self, limit_s: float) -> str:
         """Returns a line for the user while the attempt is near its limit of idleness; empty otherwise."""

@@ -421,6 +421,7 @@ class GpuLoadJson(TypedDict, total=False):
     memory_total_bytes: int
     uuid: str
     reading_s: float
+    foreign_memory_bytes: int
 
 
 class GpuPageJson(TypedDict, total=False):

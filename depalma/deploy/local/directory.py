@@ -242,6 +242,8 @@ def entries(config: ClusterConfig, directory: Path) -> list[ProcessEntry]:
         )
         for host in config.hosts
     ]
+    for entry in made[len(config.masters) + 1 :]:  # Otherwise each host would give the same card to a task.
+        entry.argv.append("--no-cards")
     return made
 
 

@@ -77,11 +77,13 @@ def duration_s(report: Report) -> float:
 def cause_of(report: Report, stderr: str = "") -> Cause | None:
     """Classifies a failed attempt by its fault, its error text, its stderr and its exit status.
 
-    Returns None if the attempt did not fail, or failed by a limit or an input of its job.
+    Returns None if the attempt did not fail, or failed by a limit or an input of its job, or by another task.
     """
     error, kind = report.error, report.fault.kind if report.fault else ""
     if report.outcome == "returned":
         return _OF_RETURNS.get(kind)
+    if kind == faults.GPU_NEIGHBOUR:
+        return None
     if report.outcome == "timed_out":
         return HANGING if kind == faults.HANGING else None
     if report.outcome != "failed" or (report.error_code not in ("", "host_mismatch") and kind != faults.LOST_OUTPUT):

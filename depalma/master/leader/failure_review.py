@@ -49,8 +49,9 @@ MOST_HOSTS = 3
 TASK_PAUSE = (0.1, 1.5, 30.0)
 HOST_PAUSE = (5.0, 3.0, 600.0)
 _LOOK_S = 0.02
+_NEIGHBOUR = Fault(faults.GPU_NEIGHBOUR)
 #: These are no host's faults. The task is tried again after a pause.
-_WAITS = (Fault(faults.NOT_READY), Fault(faults.SOURCE_AWAY))
+_WAITS = (Fault(faults.NOT_READY), Fault(faults.SOURCE_AWAY), _NEIGHBOUR)
 _QUOTED_CHARACTERS = 500
 
 
@@ -117,6 +118,9 @@ class FailureReview:
             return (
                 replace(report, outcome="failed", error_code="bad_inputs") if session.faults[ref].is_final else report
             )
+        if report.fault == _NEIGHBOUR and job.spec.restartable:
+            self.not_counted_total += 1
+            return _as_not_counted(report, "moved", f"not counted: {report.error.rpartition('\n')[2]}")
         if report.outcome != "returned":
             return report
         return await self.missing_data.reviewed(job, report, available)
@@ -342,15 +346,11 @@ class FailureReview:
         self._orders.kill(session, refs, outcome="returned", reason="tasks fail on its host")
 
     def _not_counted(self, report: Report, cause: Cause, why: str) -> Report:
-        """Rewrites a failure as `moved` or `returned`, which cost no retry, with the blame on the host.
-
-        The end time is removed, so that the quick failure does not lower the job's mean run time.
-        """
+        """Rewrites a failure so that it costs no retry, with the blame on the host."""
         self.not_counted_total += 1
         said = report.error.rstrip().rpartition("\n")[2][:_QUOTED_CHARACTERS]
-        outcome = "moved" if cause.has_begun else "returned"
-        error, fault = f"not counted, {why}: {said}", replace(report.fault or Fault(), blames_host=True)
-        return replace(report, outcome=outcome, error=error, exception=None, fault=fault, result=None, finished_at=None)
+        blamed = replace(report, fault=replace(report.fault or Fault(), blames_host=True))
+        return _as_not_counted(blamed, "moved" if cause.has_begun else "returned", f"not counted, {why}: {said}")
 
     def _pause_task(self, job: Job, report: Report) -> None:
         """Delays the next attempt of a task that has failed quickly, for longer after each failure.
@@ -358,10 +358,11 @@ class FailureReview:
         The attempt's run time counts towards the pause. A failure needs none if its job has its own back-off, or no
         retries.
         """
-        if report.outcome != "returned" and (job.spec.backoff_s or not job.spec.retries):
+        is_counted = report.outcome not in ("returned", "moved")
+        if is_counted and (job.spec.backoff_s or not job.spec.retries):
             return
         history = job.histories.get(report.task - job.first)
-        if report.outcome == "returned":
+        if not is_counted:
             earlier = report.attempt - 1
         elif history:
             earlier = history.failures
@@ -370,6 +371,14 @@ class FailureReview:
         left_s = _pause_s(TASK_PAUSE, earlier) - max(0.0, duration_s(report))
         for position in positions_with(job, report.task) if left_s > 0 else ():
             self.pauses.pause_task(job.id, position, self._context.clock() + left_s)
+
+
+def _as_not_counted(report: Report, outcome: str, error: str) -> Report:
+    """Rewrites a failure as `moved` or `returned`, which cost no retry.
+
+    The end time is removed, so that the quick failure does not lower the job's mean run time.
+    """
+    return replace(report, outcome=outcome, error=error, exception=None, result=None, finished_at=None)
 
 
 def _is_evidence(job: Job, report: Report, cause: Cause) -> bool:

@@ -9,7 +9,8 @@ from depalma.master.leader.agent_session import AgentSession
 from depalma.master.leader.agent_sessions import AgentSessions
 from depalma.master.leader.context import LeaderContext
 from depalma.master.scheduler.candidates import HostOffer
-from depalma.master.scheduler.foreign_load import foreign_share, is_gpu_busy
+from depalma.master.scheduler.foreign_load import foreign_share, is_gpu_busy, is_gpu_filled_by_others
+from depalma.master.state.queries.gpus import unseen_share
 from depalma.model import Load
 
 #: Tasks that may wait on a host beyond its slots, whatever the plan would like.
@@ -66,11 +67,13 @@ class HostCapacity:
                 load=replace(session.load, cpu_percent=_LAST) if session.chosen_last else session.load,
                 foreign=self._foreign.get(session, _UNKNOWN)[1],
                 busy_gpus=self._busy_gpus(session, now),
+                filled_gpus=(filled := self._filled_gpus(session) if session.load.gpus else ()),
+                crowded_gpus=self._filled_gpus(session, beside_tasks=True) if filled else (),
                 holds=holdings.of(session.host),
             )
             for session in sessions
         }
-        self.busy = any(room.foreign > 0 or room.busy_gpus for room in self._by_host.values())
+        self.busy = any(room.foreign > 0 or room.busy_gpus or room.filled_gpus for room in self._by_host.values())
         return self._by_host
 
     @property
@@ -114,6 +117,19 @@ class HostCapacity:
             gpu
             for gpu, load in host.gpu_loads(session.load).items()
             if gpu in free and now - free[gpu] >= GPU_REST_S and is_gpu_busy(load)
+        )
+
+    def _filled_gpus(self, session: AgentSession, *, beside_tasks: bool = False) -> tuple[int, ...]:
+        """Returns the GPUs that known processes of other programs have filled. That needs no rest after a task.
+
+        With `beside_tasks`, memory that the present tasks may have through Docker or MPS does not count.
+        """
+        state = self._context.state
+        host = state.hosts[session.host]
+        return tuple(
+            gpu
+            for gpu, load in host.gpu_loads(session.load).items()
+            if is_gpu_filled_by_others(load, unseen_share(state, host, gpu) if beside_tasks else 0.0)
         )
 
     def _measure(self, sessions: list[AgentSession]) -> None:

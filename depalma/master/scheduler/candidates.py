@@ -11,7 +11,7 @@ from depalma.master.scheduler.foreign_load import allowed, least
 from depalma.master.state.commands import AssignTasks
 from depalma.master.state.hosts import Host
 from depalma.master.state.jobs import Job
-from depalma.master.state.queue.gpus import without
+from depalma.master.state.queue.gpus import Taken, without
 from depalma.master.state.queue.label_constraints import holds, rule_of
 from depalma.master.state.queue.resource_requests import GPUS, MEMORY, ResourceRequest
 from depalma.model import AttemptRef, Load
@@ -30,7 +30,14 @@ class HostOffer(Struct, frozen=True, gc=False):
     load: Load = Load()
     foreign: float = 0.0  #: share of its CPUs that something else uses, 0 to 1
     holds: Collection[str] = ()  #: digests of large files that are there
-    busy_gpus: tuple[int, ...] = ()  #: those that something else uses
+    busy_gpus: tuple[int, ...] = ()  #: those without a task that something else uses
+    filled_gpus: tuple[int, ...] = ()  #: those of which processes that are no tasks have much memory
+    crowded_gpus: tuple[int, ...] = ()  #: those of them where that memory cannot be the tasks' own
+
+    def closed_gpus(self, taken: Taken) -> tuple[int, ...]:
+        """Returns the GPUs that no further task gets. Tasks may have ended since the offer was made."""
+        used = {*self.busy_gpus, *self.filled_gpus}
+        return tuple(sorted(gpu for gpu in used if not taken.get(gpu) or gpu in self.crowded_gpus))
 
 
 class HostCandidate:
@@ -54,12 +61,12 @@ class HostCandidate:
         self.used: float = host.used - lent
         self.was = self.used  #: the used slots when the round began
         self.taken = host.taken  #: replaced when something is placed, never changed
-        self.avoid: tuple[int, ...] = ()  #: GPUs that other programs use, and no task gets
-        if offer.busy_gpus:
+        self.avoid: tuple[int, ...] = ()  #: GPUs that other programs use, and no further task gets
+        if offer.busy_gpus or offer.filled_gpus:
             given = host.offered_gpus  # the machine may have more than it was said to have
-            self.avoid = tuple(gpu for gpu in offer.busy_gpus if gpu in given and not host.taken.get(gpu))
+            self.avoid = tuple(gpu for gpu in offer.closed_gpus(host.taken) if gpu in given)
             self.taken = without(host.taken, self.avoid)
-            self.taken[GPUS] = host.taken.get(GPUS, 0) + WHOLE * len(self.avoid)
+            self.taken[GPUS] = host.taken.get(GPUS, 0) + sum(WHOLE - host.taken.get(gpu, 0) for gpu in self.avoid)
         self.reserved: Reservation | None = None  #: for a task that needs much
         self.short_slots: float = -1  #: slots that short tasks hold; -1 = not counted yet
         self.gpus: dict[AttemptRef, tuple[int, ...]] = {}  #: the GPUs of each attempt that is placed here
@@ -223,5 +230,5 @@ def busy_lines(hosts: Mapping[str, HostOffer]) -> Iterator[str]:
         slots = allowed(host.slots, host.foreign, least_share)
         if slots < host.slots:
             yield f"{name}: something else uses {host.foreign:.0%} of its CPUs, so {slots} of {host.slots} slots"
-        if host.busy_gpus:
-            yield f"{name}: something else uses GPU {', '.join(map(str, host.busy_gpus))}"
+        if gpus := host.closed_gpus({}):
+            yield f"{name}: something else uses GPU {', '.join(map(str, gpus))}"

@@ -28,8 +28,19 @@ def foreign_share(load: Load, neighbours_percent: float = 0.0) -> float:
 
 def is_gpu_busy(load: GpuLoad) -> bool:
     """Returns whether something uses a GPU that no task has: its processors, or its memory."""
-    memory = load.memory_used_bytes * 100 / load.memory_total_bytes if load.memory_total_bytes else 0.0
-    return load.busy_percent >= GPU_PERCENT or memory >= GPU_PERCENT
+    return load.busy_percent >= GPU_PERCENT or _is_much(load.memory_used_bytes, load)
+
+
+def is_gpu_filled_by_others(load: GpuLoad, unseen_share: float) -> bool:
+    """Returns whether much of a GPU's memory is known to belong to other programs than tasks.
+
+    Tasks that are not seen on it hold `unseen_share`. So much of it may be theirs.
+    """
+    return _is_much(load.foreign_memory_bytes - unseen_share * load.memory_total_bytes, load)
+
+
+def _is_much(memory_bytes: float, load: GpuLoad) -> bool:
+    return 0 < GPU_PERCENT * load.memory_total_bytes <= 100 * memory_bytes
 
 
 def least(shares: Iterable[float]) -> float:

@@ -357,7 +357,7 @@ class Host:
         """Returns how much of the resource `name` tasks with this request can still get, given what is `taken`."""
         left = self.capacity(name) - taken.get(name, 0)
         if name == MEMORY and self.cards:
-            return left - sum(self._bytes_of(gpu, taken.get(gpu, 0)) for gpu in self.unified_gpus(taken))
+            return left - sum(self._bytes_of(gpu, taken.get(gpu, 0) % BARRED) for gpu in self.unified_gpus(taken))
         if name != GPUS:
             return left
         places = self.gpu_fit(request).places(self._within_memory(request, taken))
@@ -366,7 +366,7 @@ class Host:
         return usable if self.cards else min(usable, left)
 
     def unified_gpus(self, taken: Mapping[str | int, int]) -> list[int]:
-        """Returns the GPUs of which a task's part also counts as memory of the host, except barred ones."""
+        """Returns the GPUs of which a task's part also counts as memory of the host, except empty barred ones."""
         return [gpu for gpu, card in enumerate(self.cards) if card.is_unified and taken.get(gpu) != BARRED]
 
     def _bytes_of(self, gpu: int, parts: int) -> int:

@@ -22,6 +22,8 @@ NOT_STARTED = "not_started"
 HANGING = "hanging"
 #: The host could not write the task's output.
 LOST_OUTPUT = "lost_output"
+#: It failed while another task had more than its part of their shared GPU.
+GPU_NEIGHBOUR = "gpu_neighbour"
 
 
 class Fault(Struct, frozen=True, array_like=True, gc=False):

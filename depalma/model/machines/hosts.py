@@ -124,6 +124,7 @@ class GpuLoad(Struct, frozen=True, gc=False):
     memory_total_bytes: int = 0
     uuid: str = ""
     reading_s: float = 0.0  #: how long the driver took to answer for all cards of the host
+    foreign_memory_bytes: int = 0  #: what is known to be of processes that are no tasks
 
 
 class Load(Struct, frozen=True, gc=False):

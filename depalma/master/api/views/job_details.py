@@ -170,7 +170,7 @@ def _withheld_hosts(api: Api, job: Job) -> dict[str, str]:
         offer = offers.get(name)
         if offer is None:
             withheld[name] = "its agent is not ready"
-        elif offer.busy_gpus and host.choose_gpus(job.request, host.taken, offer.busy_gpus) is None:
+        elif (closed := offer.closed_gpus(host.taken)) and host.choose_gpus(job.request, host.taken, closed) is None:
             is_failing = any(each.check == "gpu" for each in api.services.sessions.health.problems_of(name))
             withheld[name] = "its GPUs fail" if is_failing else "other programs use its GPUs"
         elif (

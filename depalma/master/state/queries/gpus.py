@@ -15,6 +15,7 @@ from depalma.model.machines.gpu_fractions import WHOLE
 from depalma.model.machines.gpus import Card, GpuHolder, GpuState, GpuView
 
 _UNKNOWN = Card("", "", 0)
+_BUSY = "other programs use it"
 
 
 class GpuStatus(NamedTuple):
@@ -46,9 +47,9 @@ def statuses(host: Host, busy: Container[int] = (), problem: str = "") -> Iterat
         elif problem:
             state, reason = "away", problem
         elif gpu in host.taken:
-            state, reason = "shared" if host.taken[gpu] < WHOLE else "taken", ""
+            state, reason = "shared" if host.taken[gpu] < WHOLE else "taken", _BUSY if gpu in busy else ""
         elif gpu in busy:
-            state, reason = "busy", "other programs use it"
+            state, reason = "busy", _BUSY
         else:
             state, reason = "free", ""
         yield GpuStatus(host, gpu, card, state, reason)
@@ -71,6 +72,11 @@ def gpu_view(state: ClusterState, status: GpuStatus, load: Load) -> GpuView:
         memory_used_bytes=measured.memory_used_bytes if measured else None,
         holders=tuple(_holders(state, host, gpu)) if gpu in host.taken else (),
     )
+
+
+def unseen_share(state: ClusterState, host: Host, gpu: int) -> float:
+    """Returns the share of a GPU that is held by tasks whose own processes have no memory there."""
+    return sum(holder.share for holder in _holders(state, host, gpu) if not holder.memory_bytes)
 
 
 def _holders(state: ClusterState, host: Host, gpu: int) -> Iterator[GpuHolder]:

@@ -17,7 +17,7 @@ from depalma.model.text.amounts import counted, size_text
 #: What is taken of a host: sums by name, and hundredths of each GPU by its number.
 Taken = dict[str | int, int]
 
-#: In what is `taken`, a GPU that no task holds or gets.
+#: Added to what is `taken` of a GPU that no further task gets, even if those that hold it end.
 BARRED = WHOLE + 1
 #: GPUs that are named one by one.
 _NAMED = 8
@@ -83,8 +83,8 @@ def _parts_with(memory_bytes: int, card: Card) -> int:
 
 
 def without(taken: Taken, gpus: Iterable[int]) -> Taken:
-    """Returns a copy of `taken` in which no task gets these GPUs."""
-    return {**taken, **dict.fromkeys(gpus, BARRED)}
+    """Returns a copy of `taken` in which no further task gets these GPUs."""
+    return {**taken, **{gpu: taken.get(gpu, 0) + BARRED for gpu in gpus}}
 
 
 def shortage(fit: GpuFit, taken: Mapping[str | int, int], cards: Sequence[Card], wanted: CardFilter) -> str:
