@@ -16,10 +16,10 @@ later_programs=(
   cc:gcc /usr/include/time.h:libc6-dev
 )
 
-# install_suite NAME: all suites but `quick` build on what the first stage needs.
+# install_suite NAME: all suites but `quick` and `gpu` build on what the first stage needs.
 install_suite() {
   case $1 in
-    quick) return 0 ;;
+    quick | gpu) return 0 ;;
     features | faults) install_programs "${first_stage_programs[@]}" ;;
     *) install_programs "${first_stage_programs[@]}" "${later_programs[@]}" ;;
   esac
