@@ -12,7 +12,7 @@ first_stage_extras=test,browser,lint # the check of determinism asks mypy for ty
 later_programs=(
   faketime:faketime nginx:nginx-light tinyproxy:tinyproxy-bin sshd:openssh-server tcsh:tcsh fish:fish cron:cron
   pkaction:polkitd dbus-daemon:dbus '/lib/*/security/pam_systemd.so:libpam-systemd' '/usr/lib/*/libEGL.so.1:libegl1'
-  '/usr/lib/*/libvulkan.so.1:libvulkan1' '/usr/lib/*/libOpenCL.so.1:ocl-icd-libopencl1' certutil:libnss3-tools
+  '/usr/lib/*-linux-*/libvulkan.so.1:libvulkan1' '/usr/lib/*/libOpenCL.so.1:ocl-icd-libopencl1' certutil:libnss3-tools
   cc:gcc /usr/include/time.h:libc6-dev
 )
 
