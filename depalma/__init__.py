@@ -72,7 +72,7 @@ if TYPE_CHECKING:
     from depalma.model.software.requirements import BadRequirements
     from depalma.shipping.stored_value import StoredValue as StoredValue
 
-__version__ = "0.7.0"  # the build reads it from here
+__version__ = "0.8.0"  # the build reads it from here
 
 #: Names are imported on first use, so that `import depalma` costs next to nothing.
 _HOME = {

@@ -1,7 +1,7 @@
-"""Reads the log entries of releases before 0.7, which do not name their release. [pure]
+"""Reads the log entries of earlier releases. [pure]
 
-Such an entry is the bare command. If it has an origin, that and its length are two further items of the command's
-array, whose header is then the long one that no encoder uses for so few items.
+Since 0.7, an entry names its release. Before, it is the bare command. If it has an origin, that and its length are
+two further items of the command's array, whose header is then the long one that no encoder uses for so few items.
 """
 
 from __future__ import annotations
@@ -55,6 +55,10 @@ class _AssignNested(LogCommand, frozen=True, tag="task.assign_nested"):
     at: float
 
 
+class _EntryOfRelease7(LogEntry, frozen=True, tag="0.7"):
+    """An entry of 0.7, whose commands have today's form."""
+
+
 #: Kinds that have become one with another.
 MERGED_KINDS: tuple[type[LogCommand], ...] = (_AppendCode, _RetryWithDependents, _AssignNested)
 _ARRAY_32 = b"\xdd"
@@ -62,10 +66,21 @@ _command: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(
     AnyLogCommand | RaiseFeatureLevel | _AppendCode | _RetryWithDependents | _AssignNested
 )
 _origin = msgspec.msgpack.Decoder(Origin)
+_entry_of_release_7 = msgspec.msgpack.Decoder(_EntryOfRelease7)
+_START_OF_RELEASE_7 = b"\x93\xa30.7"
 
 
-def decode(data: bytes) -> LogEntry:
-    """Returns an old entry in today's form. Errors: those of msgspec for bytes that are no such entry."""
+def decode(data: bytes) -> tuple[LogEntry, int | None]:
+    """Returns an old entry in today's form, and the release that it names, if any.
+
+    Errors: those of msgspec for bytes that are no such entry.
+    """
+    if data.startswith(_START_OF_RELEASE_7):
+        return _entry_of_release_7.decode(data), 7
+    return _decode_bare(data), None
+
+
+def _decode_bare(data: bytes) -> LogEntry:
     bare, origin = _split_origin(data)
     command = _command.decode(bare)
     if origin is not None and isinstance(command, MERGED_KINDS):

@@ -185,6 +185,8 @@ _encoder = msgspec.msgpack.Encoder()
 _raw = msgspec.msgpack.Decoder()
 #: Far below what the interpreter allows, which depends on who called: replicas must give the same answer.
 _DEPTH_LIMIT: Final = 100
+#: What the entries of this release and of earlier ones begin with. Before 0.7, entries named no release.
+_NAMED_RELEASES: Final = tuple(release_name(release) for release in range(7, RELEASE + 1))
 _TOO_DEEP: Final = commands.LogCommandRejected("bad_command", "not a command: nested too deeply")
 
 
@@ -272,12 +274,12 @@ class ClusterStateMachine:
         """Decodes a log command and returns the steps that apply it. Bytes that do not decode are refused at once."""
         is_of_this_release = data.startswith(commands.ENTRY_START)
         try:
-            entry = commands.decode(data) if is_of_this_release else log_entries.decode(data)
+            entry, release = (commands.decode(data), RELEASE) if is_of_this_release else log_entries.decode(data)
         except msgspec.MsgspecError, UnicodeDecodeError, RecursionError, TypeError:
             self.state.version += 1
             return _malformed(data, index)
-        if is_of_this_release:
-            self.state.log_release = RELEASE
+        if release is not None:
+            self.state.log_release = release
         return _apply_in_steps(self.state, entry.command, entry.origin)
 
     def snapshot(self) -> Iterator[bytes]:
@@ -338,7 +340,7 @@ def _malformed(data: bytes, index: int) -> LogCommandRejected:
         return LogCommandRejected("bad_command", "not a command: no valid msgpack")
     if _is_deeper(value, _DEPTH_LIMIT):
         return _TOO_DEEP
-    if isinstance(value, list) and len(value) > 1 and value[0] == release_name(RELEASE):
+    if isinstance(value, list) and len(value) > 1 and value[0] in _NAMED_RELEASES:
         value = value[1]
     kind = value[0] if isinstance(value, list) and value else None
     if not isinstance(kind, str):
