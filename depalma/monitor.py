@@ -5,6 +5,7 @@ What it guarantees:
 - It holds the deadline of the lease itself (CLOCK_BOOTTIME, so that sleep counts). When that passes, everything is
   killed, whether the agent is alive, stopped, swapped out or dead.
   Only tasks with a longer lease of their own go on, each until its own deadline.
+- A renewal of the lease never waits behind other work (`Monitor.keep_up`).
 - When the agent dies, the commands that may outlive it wait for the next agent, within their deadlines. Everything
   else is killed, and the masters are told so.
 
@@ -79,7 +80,12 @@ class EventLoop:
         if self._alarm.fd in ready:
             self._alarm.silence()
         if monitor.channel.sock.fileno() in ready:
-            monitor.handle_all(list(map(msg.decode_to_monitor, monitor.channel.receive())))
+            try:
+                monitor.receive()
+            except EOFError:
+                monitor.handle_backlog()  # The next agent needs the effect of the last messages.
+                raise
+        monitor.handle_backlog()
         if self._wakeup in ready:
             os.read(self._wakeup, 4096)
             monitor.reap()

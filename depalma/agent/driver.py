@@ -73,6 +73,7 @@ log = logging.getLogger(__name__)
 
 EXIT_FAULT, EXIT_REFUSED, EXIT_CUT_OFF, EXIT_HANDED_OVER = 1, 3, 4, 6
 _UPKEEP_S = 0.95  # a calm agent ticks once a second
+_UPKEEP_SHARE = 0.25  # of the time at most, however busy the host is
 _MONITOR_SILENT_PINGS = 10  # one a second
 _HAND_OVER_S = 6.0
 _STORE_AT_STOP_S = 7.0  # for tasks to end, and for the upload of their files
@@ -587,6 +588,8 @@ class Agent:
                     self._monitor_ready.set()
                 case msg.Expired(late_s):
                     self.deliver(ev.LeaseLost(f"the monitor saw the lease end {late_s:.2f} s ago"))
+                case msg.Crowded():
+                    self.deliver(ev.Crowded())
                 case msg.SandboxLost(why):
                     self.deliver(ev.LeaseLost(why))
                 case msg.AllDead(_):
@@ -667,11 +670,11 @@ class Agent:
             now = boottime()
             self.deliver(ev.Tick())
             if now >= upkeep_s:
-                upkeep_s = now + _UPKEEP_S
                 self._parts.runner.cut_output()
                 self._check_monitor()
                 # Rewriting the file at each commit would cost more than sending a few reports twice after a crash.
                 self._parts.journal.committed((*self._core.pending.values(), *self._core.provisional.values()))
+                upkeep_s = now + max(_UPKEEP_S, (boottime() - now) / _UPKEEP_SHARE)
 
     async def _clean_up_forever(self) -> None:
         """Removes files that are not needed any more. On a slow disk that may take long, and nothing waits for it."""

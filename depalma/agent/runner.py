@@ -662,8 +662,12 @@ class Runner:
 
     def scratch_of(self, attempt: LocalAttempt) -> str:
         """Returns where the agent reaches the scratch directory of an attempt; empty if it does not run."""
-        reached, _ = self._scratch_directories().get(attempt.ref, ("", ""))
-        return reached
+        user = attempt.job.template.proven_user
+        if (slot := self.command_slot(attempt.ref)) is not None:
+            return self._scratch_paths(user, str(slot))[0]
+        worker = self.workers.get(attempt.executor)
+        is_running = worker is not None and next(iter(worker.sent), None) == attempt.ref
+        return self._scratch_paths(user, f"w{attempt.executor}")[0] if is_running else ""
 
     def tell_monitor(self, ref: AttemptRef, about_key: Callable[[int], msg.ToMonitor]) -> None:
         """Sends a message about the process of an attempt, if it runs."""
@@ -699,8 +703,11 @@ class Runner:
         running = [(one.attempt.ref, one.attempt.job.template.proven_user, str(one.slot)) for one in heads]
         busy = [handle for handle in self.workers.values() if handle.sent]
         running += [(next(iter(one.sent)), one.worker_key.proven_user, f"w{one.number}") for one in busy]
-        places = ((ref, self.directories.of(who), self._place_of(slot)) for ref, who, slot in running)
-        return {ref: (f"{one.scratch}/{place}", f"{one.path}/scratch/{place}") for ref, one, place in places}
+        return {ref: self._scratch_paths(user, slot) for ref, user, slot in running}
+
+    def _scratch_paths(self, user: str, slot: str) -> tuple[str, str]:
+        directory, place = self.directories.of(user), self._place_of(slot)
+        return f"{directory.scratch}/{place}", f"{directory.path}/scratch/{place}"
 
     def spool_of(self, running: int | WorkerHandle) -> Path:
         """Returns the path of the spool files of a worker, or of the command on a slot, without their ending."""

@@ -31,6 +31,7 @@ from depalma.model.machines.hosts import HealthReport
 from depalma.model.output.reported_values import size_of
 from depalma.model.protocols.agents import (
     NOT_RECORDED_YET,
+    Assign,
     FromAgent,
     Heartbeat,
     HeartbeatAnswer,
@@ -286,6 +287,8 @@ class LeaderSession:
             if isinstance(frame, Welcome | MastersChanged):
                 self.finder.learn(frame.masters)
             self._on_frame(url, frame)
+            if isinstance(frame, Assign):
+                await asyncio.sleep(0)  # Many may have come at once, and heartbeats must pass between them.
 
     def _log_refusal(self, url: str, reason: str) -> None:
         """Logs each reason once. After a reboot the same one comes for minutes, with the seconds counted down."""

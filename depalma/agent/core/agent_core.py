@@ -70,6 +70,7 @@ class AgentCore:
         self.stopping = False
         self._hands_over = False
         self.owner = ev.OwnerChanged()
+        self._was_crowded = self._is_lowered = False
         self.suspended_jobs: frozenset[int] = frozenset()
         self._lending: frozenset[AttemptRef] = frozenset()  #: they wait for their own tasks, and take no slot
         self._actions: list[Action] = []
@@ -97,6 +98,7 @@ class AgentCore:
             ev.CodeRepaired: self._on_code_repaired,
             ev.WorkersOutdated: self._on_workers_outdated,
             ev.OwnerChanged: self._on_owner_changed,
+            ev.Crowded: self._on_crowded,
             ev.LeaseLost: self._on_lease_lost,
             ev.Rejoined: self._on_rejoined,
             ev.Polled: lambda event, now: self._notices.on_polled(event, now),
@@ -135,7 +137,7 @@ class AgentCore:
         self._actions.clear()
         if self.leases.due_s and now >= self.leases.due_s:
             self._expire(now)
-        if self.incarnation or type(event) in (ev.Rejoined, ev.OwnerChanged, ev.Evicted):
+        if self.incarnation or type(event) in (ev.Rejoined, ev.OwnerChanged, ev.Crowded, ev.Evicted):
             self._handlers[type(event)](event, now)
         return self._actions.copy()
 
@@ -532,7 +534,8 @@ class AgentCore:
         if event.suspend and not before.suspend:
             for call in owner_rules.calls_to_move(self.executors, now):
                 self._execution.end(call, "moved", self._closed)
-        self._actions += owner_rules.lower_and_suspend(before, event, self.executors, now)
+        self._set_priority()
+        self._actions += owner_rules.suspend_or_resume(before, event, self.executors, now)
         self._end_for_owner(now)
         self._finish_event(now)
 
@@ -541,11 +544,31 @@ class AgentCore:
         for attempt, lead_s in owner_rules.evictions(self.owner, self.attempts.values()):
             self._notices.evict(attempt, "moved", self._closed, lead_s, now)
 
+    # ------------------------------------------------------------ the priority of tasks
+
+    def _on_crowded(self, event: ev.Crowded, now: float) -> None:
+        """Lowers the tasks of all users, and later ones too, until nothing runs here any more.
+
+        Without root a priority cannot be raised again, and a later task would otherwise starve the earlier ones.
+        """
+        self._was_crowded = True
+        self._set_priority()
+
+    def _set_priority(self) -> None:
+        if self._is_lowered != (self.owner.lower or self._was_crowded):
+            self._is_lowered = not self._is_lowered
+            self._actions.append(ev.Lower(self._is_lowered))
+
     # ------------------------------------------------------------ time
 
     def _on_tick(self, event: ev.Tick, now: float) -> None:
         """Acts on elapsed time: announces starts, enforces time limits, and takes back attempts that wait too long."""
         self._end_for_owner(now)
+        if not self.executors.by_id and not self.attempts:
+            self._was_crowded = False
+            self._set_priority()
+        # In a crowd, a worker gets only its share of the processors for its start.
+        start_within_s = START_WITHIN_S * (max(1, len(self.executors.by_id)) if self._was_crowded else 1)
         started: list[tuple[int, int, int, float]] = []
         stalled_s = STALLED_AFTER_S / 2 if self.executors.free_slots else STALLED_AFTER_S
         for executor in list(self.executors.by_id.values()):
@@ -562,7 +585,7 @@ class AgentCore:
             if executor.suspended:
                 continue
             if not executor.ready:
-                if age_s > START_WITHIN_S:
+                if age_s > start_within_s:
                     executor.start_timed_out = True
                     self.executors.stop(executor, 0.0, self._actions)
                 continue

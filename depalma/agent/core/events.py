@@ -168,6 +168,10 @@ class LeaseLost(Event, frozen=True):
     reason: str
 
 
+class Crowded(Event, frozen=True):
+    """A monitor has lowered the priority of its tasks, because too many threads are ready to run."""
+
+
 class Rejoined(Event, frozen=True):
     """Everything is dead; the agent goes on as a new incarnation."""
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from msgspec import Struct
 
 from depalma.agent.core import warnings
-from depalma.agent.core.events import Action, LocalAttempt, Lower, OwnerChanged, Resume, Suspend
+from depalma.agent.core.events import Action, LocalAttempt, OwnerChanged, Resume, Suspend
 from depalma.agent.core.slot_executors import SlotExecutors
 from depalma.model.machines.owner_policy import STEPS, HostPause, OwnerPolicy, is_open
 
@@ -126,14 +126,13 @@ class OwnerRules:
 # What each step of the owner's policy does to the attempts here.
 
 
-def lower_and_suspend(old: OwnerChanged, new: OwnerChanged, executors: SlotExecutors, now: float) -> list[Action]:
+def suspend_or_resume(old: OwnerChanged, new: OwnerChanged, executors: SlotExecutors, now: float) -> list[Action]:
     """Stops or restarts the clocks of the executors, and returns what is to be done to their processes."""
-    actions: list[Action] = [Lower(new.lower)] if new.lower != old.lower else []
-    if new.suspend != old.suspend:
-        for executor in executors.by_id.values():
-            (executor.suspend if new.suspend else executor.resume)(OWNER, now)
-        actions.append((Suspend if new.suspend else Resume)(None, OWNER))
-    return actions
+    if new.suspend == old.suspend:
+        return []
+    for executor in executors.by_id.values():
+        (executor.suspend if new.suspend else executor.resume)(OWNER, now)
+    return [(Suspend if new.suspend else Resume)(None, OWNER)]
 
 
 def calls_to_move(executors: SlotExecutors, now: float) -> Iterator[LocalAttempt]:

@@ -34,6 +34,8 @@ AHEAD_S = 0.05
 AHEAD_TASKS = 128
 #: A client's worker ends when it has had no call for so long, since its program may have died.
 CLIENT_IDLE_S = 300.0
+#: The driver renews no lease while it starts these. That takes 20 ms, or most of a second with 3 % of a core.
+STARTS_AT_ONCE = 32
 
 
 class SlotExecutor:
@@ -189,19 +191,25 @@ class SlotExecutors:
                 actions.append(ConfirmWorkersEnded((name,)))
 
     def dispatch(self, now: float, actions: list[Action]) -> None:
-        """Gives waiting attempts to free slots, and then hands short ones ahead to busy executors."""
+        """Gives waiting attempts to free slots, and then hands short ones ahead to busy executors.
+
+        It fills at most `STARTS_AT_ONCE` slots. The others are filled after the next events, at the latest by ticks.
+        """
         if not (self.waiting or self._calls):
             return
         given: dict[int, list[LocalAttempt]] = {}
         self._feed_kept_workers(now, given, actions)
         while self.waiting and self.load + self.waiting[0].job.weight <= self.slots:
+            if len(given) >= STARTS_AT_ONCE:
+                break
             attempt = self.waiting.popleft()
             executor = self._executor_for(attempt, actions)
             self._take_slot(executor, attempt.job.weight)
             executor.head_since_s = now
             self._give(executor, attempt, given)
-        while self.waiting and self._hand_ahead(self.waiting[0].job, given):
-            pass
+        else:
+            while self.waiting and self._hand_ahead(self.waiting[0].job, given):
+                pass
         self._feed_kept_workers(now, given, actions)  # Their calls may have been behind what has just started.
         for number, attempts in given.items():
             executor, batch = self.by_id[number], tuple(attempts)

@@ -100,6 +100,7 @@ Recall = NamedTuple("Recall", [("executor", int), ("slot", int)])
 Recalled = NamedTuple("Recalled", [("executor", int), ("keys", list[int])])
 KillAll = NamedTuple("KillAll", [("number", int)])
 AllDead = NamedTuple("AllDead", [("number", int)])
+#: Number 0 asks only for a sign of life, and is answered ahead of all work.
 Ping = NamedTuple("Ping", [("number", int)])
 Pong = NamedTuple("Pong", [("number", int)])
 ListProcesses = NamedTuple("ListProcesses", [("number", int)])
@@ -110,13 +111,15 @@ ProcessList = NamedTuple("ProcessList", [("number", int), ("pids_by_key", list[t
 Ready = NamedTuple("Ready", [("facts", dict[str, Any])])
 Exits = NamedTuple("Exits", [("ends", list[ProcessExit])])
 Expired = NamedTuple("Expired", [("late_s", float)])
+#: The machine has become crowded, so the monitor has lowered its tasks. That holds until the agent says otherwise.
+Crowded = NamedTuple("Crowded", [])
 SandboxLost = NamedTuple("SandboxLost", [("reason", str)])
 
 ToProcess = Kill | WarnAndKill | SignalSession | SignalTask | LetSave | PrintWarning | LetOutlive | CallEnded
 Setting = Deadlines | Environment | Identity | UseWatchdog | Link | Lower
 Question = Recall | KillAll | Ping | ListProcesses
 ToMonitor = SpawnRequest | ExecRequest | Adopt | ToProcess | Suspend | Resume | Release | Stop | Setting | Question
-FromMonitor = Recalled | AllDead | Pong | ProcessList | Ready | Exits | Expired | SandboxLost
+FromMonitor = Recalled | AllDead | Pong | ProcessList | Ready | Exits | Expired | Crowded | SandboxLost
 
 _TO_MONITOR: dict[str, type[ToMonitor]] = {
     "spawn": SpawnRequest, "exec": ExecRequest, "lease": Deadlines, "adopt": Adopt, "recall": Recall, "kill": Kill,
@@ -127,7 +130,7 @@ _TO_MONITOR: dict[str, type[ToMonitor]] = {
 }  # fmt: skip
 _FROM_MONITOR: dict[str, type[FromMonitor]] = {
     "ready": Ready, "exits": Exits, "recalled": Recalled, "expired": Expired, "all_dead": AllDead, "pong": Pong,
-    "trees": ProcessList,
+    "trees": ProcessList, "crowded": Crowded,
 }  # fmt: skip
 _NAMES = {kind: name for name, kind in (*_TO_MONITOR.items(), *_FROM_MONITOR.items())}
 

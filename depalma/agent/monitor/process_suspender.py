@@ -1,4 +1,4 @@
-"""Suspends and resumes the process trees of tasks, and lowers their priority. Standard library only.
+"""Suspends and resumes the process trees of tasks. Standard library only.
 
 A task may fork while it is being stopped, so one round of signals can miss a child. The tree is therefore walked until
 a round finds nothing that runs, and checked again later. Freezing a control group would be atomic, but most machines
@@ -14,25 +14,17 @@ what a task has stopped itself.
 
 from __future__ import annotations
 
-import contextlib
-import ctypes
-import os
 import signal
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from depalma.agent.monitor import process_tree
-from depalma.agent.monitor.cgroups import ControlGroups
-from depalma.agent.monitor.spawner import FORK_SERVER, SANDBOX, SpawnedProcess
+from depalma.agent.monitor.spawner import FORK_SERVER, SpawnedProcess
 
 #: Time until the next look after one that found something running, and after one that did not.
 _SOON_S, _SETTLED_S = 0.1, 1.0
 #: Looks at one process tree in a row: each finds what was forked before its parent stopped.
 _ROUNDS = 20
-_LOWEST = 19
-#: Numbers of the system call `ioprio_set`, which the C library lacks; elsewhere the I/O priority stays as it is.
-_IOPRIO_SET = {"x86_64": 251, "aarch64": 30, "riscv64": 30, "ppc64le": 273}.get(os.uname().machine, -1)
-_IO_IDLE, _IO_DEFAULT = 3 << 13, 0
 #: In place of a key: a process that may belong to any task.
 _ANY = 0
 
@@ -45,20 +37,16 @@ class _Stopped(NamedTuple):
 class ProcessSuspender:
     """Suspends what one monitor has started."""
 
-    def __init__(self, groups: ControlGroups) -> None:
-        self._groups = groups
+    def __init__(self) -> None:
         self._reasons: set[str] = set()  #: for which everything is suspended
         self._of_keys: dict[int, set[str]] = {}  #: for which single processes are
-        self._lower = False
         self._stopped: dict[int, _Stopped] = {}
         self._unattributed: Mapping[int, Collection[int]] = {}  #: orphans, and the keys that they may belong to
-        self._nice: dict[int, tuple[int, int]] = {}  #: lowered processes: when each started, and its niceness before
-        self._sessions: dict[int, tuple[int, int]] = {}  #: leaders: when each started, and the niceness that is due
         self._look_s = 0.0
 
     @property
     def _has_work(self) -> bool:
-        return bool(self._reasons or self._of_keys or self._lower or self._sessions)
+        return bool(self._reasons or self._of_keys)
 
     def due(self, now: float) -> bool:
         """Returns whether `look` has something to do."""
@@ -107,7 +95,6 @@ class ProcessSuspender:
         if key is None:
             self._of_keys.clear()
             self._stopped.clear()
-            self._nice.clear()
         else:
             self._of_keys.pop(key, None)
 
@@ -126,7 +113,7 @@ class ProcessSuspender:
     # ------------------------------------------------------------ looking
 
     def look(self, living: Collection[SpawnedProcess], unattributed: Mapping[int, Collection[int]], now: float) -> None:
-        """Stops the processes that should be suspended, and lowers those that should have a low priority.
+        """Stops the processes that should be suspended.
 
         Call it when it is `due`, after all orphans were found. `unattributed` has the orphans of unknown origin, each
         with the keys that it may belong to.
@@ -143,10 +130,7 @@ class ProcessSuspender:
             found = process_tree.stat(pid)
             if found is None or found.start != start:
                 del self._stopped[pid]
-        if self._lower:
-            found_running |= self._lower_all(living)
-        self._renice_sessions()
-        self._look_s = now + (_SOON_S if found_running or self._sessions else _SETTLED_S)
+        self._look_s = now + (_SOON_S if found_running else _SETTLED_S)
 
     def _stop(self, key: int, tops: list[int]) -> bool:
         """Sends SIGSTOP to the process trees below `tops` until a round finds nothing new. Returns whether any ran."""
@@ -169,94 +153,3 @@ class ProcessSuspender:
             if not fresh:
                 break
         return moved
-
-    # ------------------------------------------------------------ priority
-
-    def lower(self, lowered: bool) -> None:
-        """Runs everything below this process at the lowest priority from now on, or as before again.
-
-        Without the permission to raise a priority it stays low, which costs nothing on an idle machine.
-        """
-        if lowered == self._lower:
-            return
-        self._lower = lowered
-        self._groups.lower(lowered)
-        self.look_soon()
-        if lowered:
-            return
-        own = os.getpriority(os.PRIO_PROCESS, 0)
-        for pid, _ in process_tree.descendants(os.getpid()):
-            found = process_tree.stat(pid)
-            if found is not None and _nice_of(pid) == _LOWEST:
-                start, nice = self._nice.get(pid, (found.start, own))
-                self._renice(pid, found, nice if start == found.start else own, _IO_DEFAULT)
-        self._nice.clear()
-
-    def _lower_all(self, living: Iterable[SpawnedProcess]) -> bool:
-        """Gives all processes outside of sandboxes the lowest priority, and notes their former niceness.
-
-        Returns whether any priority was set.
-        """
-        moved = False
-        sandboxes = {process.pid for process in living if process.slot == SANDBOX}
-        for pid, _ in process_tree.descendants(os.getpid(), without=sandboxes):
-            nice = _nice_of(pid)
-            # A process whose priority could not be restored last time still has niceness 19, but its session must be
-            # lowered again.
-            found = process_tree.stat(pid) if nice != _LOWEST or pid not in self._nice else None
-            if found is not None and found.state != "Z":
-                self._nice[pid] = found.start, nice if nice != _LOWEST else os.getpriority(os.PRIO_PROCESS, 0)
-                moved |= self._renice(pid, found, _LOWEST, _IO_IDLE)
-        self._nice = {pid: known for pid, known in self._nice.items() if os.path.exists(f"/proc/{pid}")}
-        return moved
-
-    def _renice(self, pid: int, found: process_tree.ProcessStat, nice: int, io: int) -> bool:
-        if found.session == pid:
-            self._sessions[pid] = found.start, nice
-        return _set_priority(pid, nice, io)
-
-    def _renice_sessions(self) -> None:
-        """Sets the niceness of the sessions' autogroups, since a process's own niceness counts only within its
-        autogroup.
-
-        Without CAP_SYS_ADMIN the kernel allows one such change in 100 ms. The other sessions wait for the next `look`.
-        """
-        for pid, (start, nice) in list(self._sessions.items()):
-            found = process_tree.stat(pid)
-            try:
-                if found is not None and found.start == start:
-                    with open(f"/proc/{pid}/autogroup", "w") as file:
-                        file.write(str(nice))
-            except BlockingIOError:
-                return
-            except OSError:
-                pass  # it has ended, or the kernel has no autogroups
-            del self._sessions[pid]
-
-
-def _nice_of(pid: int) -> int:
-    """Returns the niceness of a process; the lowest priority if it is gone: then there is nothing to do."""
-    try:
-        return os.getpriority(os.PRIO_PROCESS, pid)
-    except OSError:
-        return _LOWEST
-
-
-def _set_priority(pid: int, nice: int, io: int) -> bool:
-    """Sets the CPU and I/O priority of every thread of a process. Returns whether any niceness was set."""
-    done = False
-    try:
-        threads = os.listdir(f"/proc/{pid}/task")
-    except OSError:
-        return False
-    for thread in map(int, threads):
-        _set_io(thread, io)
-        with contextlib.suppress(OSError):  # it has ended, or we may not raise it
-            os.setpriority(os.PRIO_PROCESS, thread, nice)
-            done = True
-    return done
-
-
-def _set_io(thread: int, value: int) -> None:
-    if _IOPRIO_SET > 0:
-        ctypes.CDLL(None).syscall(_IOPRIO_SET, 1, thread, value)

@@ -128,19 +128,20 @@ def is_stuck(pid: int) -> bool:
     kernel handles that before it returns to the program, and creates no thread for it either. The process is gone once
     the system call that it is in returns; that one call may still take effect.
     """
-    threads = _threads(pid)
-    if not threads:  # it is gone, or there are no descriptors left to look
+    before = threads(pid)
+    if not before:  # it is gone, or there are no descriptors left to look
         return not os.path.exists(f"/proc/{pid}")
     # The second listing: an exiting thread may have created another one before.
-    return all(_thread_is_stuck(pid, thread) for thread in threads) and _threads(pid) <= threads
+    return all(_thread_is_stuck(pid, thread) for thread in before) and threads(pid) <= before
 
 
 def is_busy(pid: int) -> bool:
     """Returns whether a thread of a process computes, or waits for a disk."""
-    return any(stat_fields(f"/proc/{pid}/task/{thread}/stat")[:1] in ([b"R"], [b"D"]) for thread in _threads(pid))
+    return any(stat_fields(f"/proc/{pid}/task/{thread}/stat")[:1] in ([b"R"], [b"D"]) for thread in threads(pid))
 
 
-def _threads(pid: int) -> set[str]:
+def threads(pid: int) -> set[str]:
+    """Returns the ids of the threads of a process; none if it is gone."""
     try:
         return set(os.listdir(f"/proc/{pid}/task"))
     except OSError:
@@ -201,12 +202,8 @@ def environment_value(pid: int, name: str) -> str:
 
 def children(pid: int) -> list[int]:
     """Returns the children of all threads of a process, also dead ones that wait to be reaped."""
-    try:
-        threads = os.listdir(f"/proc/{pid}/task")
-    except OSError:
-        return []
     found: list[int] = []
-    for thread in threads:
+    for thread in sorted(threads(pid), key=int):
         path = f"/proc/{pid}/task/{thread}/children"
         data = read(path)
         if not data and not os.path.exists(path) and os.path.exists(f"/proc/{pid}/task/{thread}"):

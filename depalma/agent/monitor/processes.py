@@ -18,7 +18,7 @@ import signal
 import socket
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
@@ -46,12 +46,14 @@ from depalma.agent.monitor.sandbox_links import SandboxLink
 from depalma.agent.monitor.spawner import HELPER, NO_TASKS, SANDBOX, SlotDirectories, SpawnedProcess, Spawner
 from depalma.agent.monitor.spool_labels import SpoolLabels
 from depalma.agent.monitor.task_limits import LOOK_S, LimitExceeded, inside, rlimits_of, shim
+from depalma.agent.monitor.task_priorities import TaskPriorities
 from depalma.agent.monitor.unkillable import UnkillableProcesses
 
 _LOOK_S = 0.2
 #: A little longer than between two pings of the agent, which wake this process anyway.
 _CALM_S = 1.1
 _KILL_AGAIN_S = 0.05
+_KEEP_UP_S = 0.02
 #: One sweep spends so long on moving files out of images.
 _KEEPING_S = 0.05
 #: /proc may list too few children while some of them end, so the list is read again at this interval.
@@ -81,7 +83,7 @@ class Monitor:
         self.slot_directories = SlotDirectories(root, output_limit_bytes)
         self.spool_labels = SpoolLabels(self.slot_directories.spool)
         self.spawner = Spawner(self.slot_directories, groups)
-        self.suspender = ProcessSuspender(groups)
+        self.suspender = ProcessSuspender()
         self.unkillable = UnkillableProcesses()
         self.output = self.spawner.output
         self.deadlines = Deadlines()
@@ -95,6 +97,8 @@ class Monitor:
         self.by_pid: dict[int, SpawnedProcess] = {}
         self.by_key: dict[int, SpawnedProcess] = {}
         self.orphans = Orphans(self.by_pid, self.by_key, self.unkillable, _LEASE_OVER)
+        self.priorities = TaskPriorities(self.by_key.values())
+        self._backlog: deque[msg.ToMonitor] = deque()
         self.identity: dict[str, Any] = {}
         self.sandbox_method = ""
         self.stopping = ""  #: why, when the agent asked for an orderly end
@@ -105,9 +109,9 @@ class Monitor:
         #: its task counts as running for leases and limits, and no stranger can get the number of its process group.
         self._unreaped: set[int] = set()
         self.exits = ExitReports(self.outliving)
-        #: The deadlines have changed, and `tick` has yet to pass the latest of them on to the sandboxes.
+        #: The deadlines have changed, and `keep_up` has yet to pass the latest of them on to the sandboxes.
         self._lifelines_due = False
-        self._next_sweep_s = self._next_look_s = self._next_leaves_s = 0.0
+        self._next_sweep_s = self._next_look_s = self._next_leaves_s = self._next_keep_up_s = 0.0
 
     def handle(self, message: msg.ToMonitor) -> None:
         """Does what a message of the agent asks for."""
@@ -140,18 +144,51 @@ class Monitor:
         """Queues a message for the agent; `flush` sends it."""
         self.channel.queue(msg.encode(message))
 
-    def handle_all(self, messages: list[msg.ToMonitor]) -> None:
-        """Handles a batch of messages, with the lease renewals first.
+    def receive(self) -> None:
+        """Reads the agent's messages. Renewals and routine pings count at once; the others wait for `handle_backlog`.
 
-        Hundreds of starts may take longer than what is left of the old lease. No renewal is moved ahead of a `KillAll`,
-        which clears the deadlines. Expiry is checked before each other message, so that the agent hears of it before a
-        refused start, which it would take for a failure.
+        No renewal passes a `KillAll`, which clears the deadlines, or another renewal.
+        Errors: EOFError when the agent is gone.
         """
-        end = next((place for place, message in enumerate(messages) if type(message) is msg.KillAll), len(messages))
-        for message in sorted(messages[:end], key=lambda message: type(message) is not Deadlines) + messages[end:]:
-            if type(message) is not Deadlines:
-                self._expire_if_due()
-            self.handle(message)
+        for message in map(msg.decode_to_monitor, self.channel.receive()):
+            if type(message) is Deadlines and {msg.KillAll, Deadlines}.isdisjoint(map(type, self._backlog)):
+                self._set(message)
+            elif type(message) is msg.Ping and not message.number:
+                self.tell(msg.Pong(0))
+            else:
+                self._backlog.append(message)
+
+    def handle_backlog(self) -> None:
+        """Handles the messages that have come so far, in order.
+
+        Expiry is checked before each, so that the agent hears of it before a refused start, which it would take for a
+        failure.
+        """
+        for _ in range(len(self._backlog)):
+            self._expire_if_due()
+            self.handle(self._backlog.popleft())
+
+    def keep_up(self) -> None:
+        """Does what must not wait behind work. Every loop over tasks calls it, since one may take longer than a lease.
+
+        It takes renewals and passes them on, answers pings, and keeps the tasks from taking all of the processors. It
+        neither starts nor ends a process, so the tables do not change under its caller.
+        """
+        now = boottime()
+        if now >= self._next_keep_up_s or 0 < self.due_s <= now:
+            self._next_keep_up_s = now + _KEEP_UP_S
+            if self.priorities.lower_if_crowded():
+                self.tell(msg.Crowded())
+            if self.priorities.lower_groups():
+                self.suspender.look_soon()  # What was continued there may be suspended.
+            if self.has_agent:
+                with contextlib.suppress(EOFError, ConnectionError):  # The loop finds that out too.
+                    self.receive()
+                    self.channel.flush()
+        if self._lifelines_due:
+            self._lifelines_due = False
+            for process in self.by_key.values():
+                process.extend_lifeline(self.deadlines.last_s)
 
     def flush(self) -> None:
         """Sends the queued messages. Exits are batched for a moment as long as every slot has its next command.
@@ -169,6 +206,8 @@ class Monitor:
 
     def wait_s(self) -> float:
         """Returns how long the loop may sleep."""
+        if self._backlog:
+            return 0.0
         if self.exits.batch:
             return COALESCE_S
         is_ending = any(process.kill_at is not None or process.status is not None for process in self.by_key.values())
@@ -179,17 +218,14 @@ class Monitor:
         now = boottime()
         if self.due_s:
             look_s = _LOOK_S if self.orphans.unattributed else _CALM_S
-            return min(look_s, self.suspender.wait_s(now), max(COALESCE_S, self.due_s - now))
+            due_s = max(COALESCE_S, self.due_s - now)
+            return min(look_s, self.suspender.wait_s(now), self.priorities.wait_s(now), due_s)
         return _LOOK_S if self.orphans.unattributed else 5.0
 
     def tick(self) -> None:
         """Does the periodic work: enforces the lease first, then grace times and limits, and looks for orphans."""
         self._expire_if_due()
         now = boottime()
-        if self._lifelines_due:
-            self._lifelines_due = False
-            for process in self.by_key.values():
-                process.extend_lifeline(self.deadlines.last_s)
         for process in list(self.by_key.values()):
             awaits_filters = process.lingers_since_s and process.status is None  # `reap` names and then kills them.
             if process.kill_at is not None and now >= process.kill_at and not awaits_filters:
@@ -201,7 +237,7 @@ class Monitor:
             say(f"a task: {process.stuck}")
         if now >= self._next_look_s:
             self._next_look_s = now + LOOK_S
-            for process in self.by_key.values():
+            for process in self._each_process():
                 process.check_limits()
         ending = self.orphans.unattributed or any(process.status is not None for process in self.by_key.values())
         if ending or now >= self._next_sweep_s:
@@ -213,11 +249,18 @@ class Monitor:
         if self.suspender.due(now):
             self.sweep()
             self.suspender.look(self.by_key.values(), self.orphans.unattributed, now)
+        self.priorities.look(now)
+
+    def _each_process(self) -> Iterator[SpawnedProcess]:
+        """Yields all processes, and keeps up between any two."""
+        for process in self.by_key.values():
+            self.keep_up()
+            yield process
 
     def _give_leaves(self) -> None:
         """Gives each task a control group of its own, so that one that takes all memory is killed alone."""
         before = time.time() - _OWN_GROUP_AFTER_S
-        for process in self.by_key.values():
+        for process in self._each_process():
             is_task = process.status is None and process.slot not in NO_TASKS
             if is_task and process.leaf is None and process.started_at < before:
                 process.leaf = self.groups.leaf(str(process.key), process.settled_pids)
@@ -236,6 +279,7 @@ class Monitor:
 
     def _start(self, request: SpawnRequest, fd: int) -> None:
         """Starts a process and watches it. A failure to start is reported to the agent as an exit."""
+        self.keep_up()
         out, err = ("" if path[:1] == ">" else path for path in request.outputs)
         process = SpawnedProcess(request.key, request.slot, (out, err))
         try:
@@ -277,6 +321,7 @@ class Monitor:
         """Begins to watch a process that has just been started."""
         self.by_pid[process.pid] = self.by_key[process.key] = process
         self.suspender.look_soon()
+        self.priorities.note_start(process)
         if process.relay is not None:
             self.look_after(process.relay)
 
@@ -415,8 +460,11 @@ class Monitor:
                 self.spawner.environments.pop(number, None)
             case msg.Identity(facts):
                 self.identity.update(facts)
-            case msg.Lower(lowered):
-                self.suspender.lower(lowered)
+            case msg.Lower(True):
+                self.priorities.lower()
+            case msg.Lower(False):
+                self.priorities.restore()
+                self.suspender.look_soon()
             case msg.UseWatchdog(output_limit_bytes):
                 if self._watchdog_fd >= 0:
                     os.close(self._watchdog_fd)
@@ -445,7 +493,7 @@ class Monitor:
                 self.tell(msg.AllDead(number))
             case msg.ListProcesses(number):
                 self.sweep()  # A process may have lost its parent since the last look.
-                pids = [(process.exec_task or process.key, process.pids()) for process in self.by_key.values()]
+                pids = [(process.exec_task or process.key, process.pids()) for process in self._each_process()]
                 self.tell(msg.ProcessList(number, pids))
             case msg.Ping(number):
                 self._queue_exits()  # The answer means that all earlier ends were told (agent/leader_queries.py).
@@ -473,6 +521,7 @@ class Monitor:
             end = boottime() + grace_s
             while self.by_key and boottime() < min(end, self.due_s):
                 time.sleep(0.01)
+                self.keep_up()
                 self.output.copy()
                 self.reap()
                 if any(process.keeping for process in self.by_key.values()):
@@ -485,6 +534,7 @@ class Monitor:
         ended = False
         self._unreaped.clear()
         while (pid := process_tree.ended_child(without=self._unreaped)) is not None:
+            self.keep_up()
             ended = True
             process = self.by_pid.get(pid)
             if process is not None and self._outlasts_main_process(process):
@@ -561,6 +611,7 @@ class Monitor:
         keep_until_s = time.monotonic() + _KEEPING_S
         # Newest first, so that exec processes are finished before their task.
         for process in [process for process in reversed(self.by_key.values()) if process.status is not None]:
+            self.keep_up()
             process.orphans &= known
             for pid in process.orphans:
                 process_tree.send_to_descendants(pid, signal.SIGKILL)
@@ -629,6 +680,7 @@ class Monitor:
 
     def _expire_if_due(self) -> None:
         """Enforces the deadlines: kills single tasks at an early one, and everything at the last one."""
+        self.keep_up()  # A renewal may be waiting.
         now = boottime()
         if not 0 < self.due_s <= now:
             return
@@ -655,7 +707,8 @@ class Monitor:
                 self._kill(key, 0.0)
             if self.by_key[key].kill_at is None:
                 due_s = min(due_s, link.due_s(deadlines))
-        self.due_s = due_s
+        if self.deadlines is deadlines:  # Otherwise a renewal has come during the killing.
+            self.due_s = due_s
         self._confirmed = Confirmation(deadlines.issued_s, due_s)
         if self._watchdog_fd >= 0:
             self._confirmed.write(self._watchdog_fd)
@@ -698,6 +751,7 @@ class Monitor:
         for known in (self.by_pid, self.by_key, self.orphans.unattributed, self.running, self.queues, self.exits.batch):
             known.clear()
         self.suspender.forget()
+        self.priorities.forget()
         self.outliving.clear()
         self.exits.kept.clear()
         while self.sandbox_links:

@@ -343,7 +343,7 @@ class MonitorRouter(MonitorLink):
                 case msg.Pong(number) | msg.ProcessList(number) if number in self._answers:
                     self._collect(sandbox, number, message.pids_by_key if isinstance(message, msg.ProcessList) else [])
                 # Any other message only shows that the sandbox's monitor is alive.
-                case _ if sandbox is not None:
+                case _ if sandbox is not None and not isinstance(message, msg.Crowded):
                     sandbox.ready, sandbox.silent_pings = True, 0
                 case _:
                     self._deliver([message])

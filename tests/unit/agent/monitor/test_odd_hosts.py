@@ -39,18 +39,16 @@ assert child.wait() == -9
 """
 LOWER = """
 import os, subprocess, time
-from depalma.agent.monitor.cgroups import ControlGroups
-from depalma.agent.monitor.process_suspender import ProcessSuspender
+from depalma.agent.monitor.task_priorities import TaskPriorities
 tasks = [subprocess.Popen(["cat"], stdin=subprocess.PIPE, start_new_session=True) for _ in range(4)]
-suspender = ProcessSuspender(ControlGroups.borrowed(""))
+priorities = TaskPriorities([])
 end = time.monotonic() + 30
 for lowered, nice in ((True, "19"), (False, str(os.nice(0))), (True, "19")):
-    suspender.lower(lowered)
+    priorities.lower() if lowered else priorities.restore()
     while (seen := [open(f"/proc/{task.pid}/autogroup").read().split()[-1] for task in tasks]) != [nice] * 4:
         assert time.monotonic() < end, seen
-        time.sleep(suspender.wait_s(time.monotonic()))
-        if suspender.due(time.monotonic()):
-            suspender.look([], {}, time.monotonic())
+        time.sleep(priorities.wait_s(time.monotonic()))
+        priorities.look(time.monotonic())
 """
 
 
