@@ -31,8 +31,11 @@ def crowded_host(trial: Trial, slots: int, times: int) -> None:
     """No task is killed for the load. But a host that is cut off or frozen still kills all before they may move."""
     # Root could change priorities faster than other accounts, and raise them.
     no_rights = ["setpriv", "--bounding-set", "-sys_admin,-sys_nice"]
-    trial.cluster.wrappers[HOST] = ["taskset", "-c", str(max(os.sched_getaffinity(0))), *no_rights]
+    cores = os.sched_getaffinity(0)
+    trial.cluster.wrappers[HOST] = ["taskset", "-c", str(max(cores)), *no_rights]
     trial.begin()
+    for name in trial.cluster.masters:  # They stand for other machines.
+        _keep_off(trial.cluster.pid(name), max(cores))
     with trial.cluster.client(deadline_s=_WAIT_S) as shared:
         shared.set_host(HOST, slots=slots)
         with Client(trial.cluster.urls, token=shared.add_user("ann").token, deadline_s=_WAIT_S) as personal:
@@ -97,6 +100,7 @@ class Crowd:
         leader = trial.cluster.leader()
         trial.cluster.kill(leader)
         trial.cluster.start(leader)
+        _keep_off(trial.cluster.pid(leader), max(os.sched_getaffinity(0)))
         time.sleep(2 * TIMES.stop_s)  # Nothing may happen in this time.
         repeated = sum(task.attempt != 1 or task.state != "running" for task in self._job.tasks())
         killed = max(repeated, len(set(before) - self._living().keys()))
@@ -127,6 +131,13 @@ class Crowd:
         able = [pid for pid in self._living() if not _is_killed(pid)]
         self._trial.none_of(f"tasks that outlived the lease, {fault}", len(able), f"{fault}: {len(able)} tasks live on")
         wait_until(self._living, lambda left: not left, within_s=_WAIT_S, what="all tasks gone", every_s=0.5)
+
+
+def _keep_off(pid: int, core: int) -> None:
+    """Keeps a process off a core, if there is another one."""
+    for thread in process_tree.threads(pid):
+        with suppress(ProcessLookupError):
+            os.sched_setaffinity(int(thread), os.sched_getaffinity(0) - {core} or {core})
 
 
 def _is_killed(pid: int) -> bool:

@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from depalma.agent.core.events import (
+    Crowded,
     KeepReports,
     Launch,
     LeaseLost,
@@ -26,6 +27,7 @@ from depalma.agent.core.events import (
     WorkerEnded,
     WorkerReady,
 )
+from depalma.agent.core.slot_executors import STARTS_AT_ONCE
 from depalma.model import JobSpec
 
 HERE = OwnerChanged(reason="input at tty1")
@@ -146,3 +148,20 @@ def test_what_is_suspended_can_be_ended_by_the_leader(rig_of: Any, outcome: str)
     stop = rig.one(rig(Kill(1, 1, ((1, 0, 1),), outcome, "asked to")), StopCommand)
     assert stop.grace_s == 3.0
     assert reports(rig.end((1, 0, 1))) == [(0, outcome, "asked to")]
+
+
+def test_a_crowd_lowers_all_tasks_until_none_is_left_whatever_the_owner_does(rig_of: Any) -> None:
+    rig = rig_of(slots=1)
+    rig.assign((1, 0, 1))
+    assert rig.one(rig(Crowded()), Lower).lowered
+    for event in (LOWERED, GONE, Tick(), Crowded()):
+        rig.none(rig(event), Lower)
+    rig.end((1, 0, 1))
+    assert not rig.one(rig(Tick()), Lower).lowered
+
+
+def test_many_slots_are_filled_in_steps(rig_of: Any) -> None:
+    rig = rig_of(slots=100)
+    steps = [rig.assign(*((1, task, 1) for task in range(100))), rig(Tick()), rig(Tick()), rig(Tick())]
+    starts = [sum(isinstance(action, Launch) for action in actions) for actions in steps]
+    assert starts == [STARTS_AT_ONCE, STARTS_AT_ONCE, STARTS_AT_ONCE, 100 - 3 * STARTS_AT_ONCE]

@@ -43,6 +43,20 @@ def test_a_lease_that_runs_out_among_starts_fails_no_task(monitor) -> None:
     assert monitor.heard[0][0] == "expired"  # which makes the refusal void
 
 
+def test_renewals_and_pings_do_not_wait_behind_starts(monitor) -> None:
+    starts = [("spawn", *SpawnRequest(key, [b"true"], 1, {}, "", ("", ""))) for key in range(2, 500)]
+    stops_monitor = ("spawn", *SpawnRequest(1, [b"sh", b"-c", b"kill -STOP $PPID"], 1, {}, "", ("", "")))
+    monitor.say(("lease", boottime() + 60), stops_monitor, *starts, ("ping", 7))
+    process = psutil.Process(monitor.process.pid)
+    monitor.listen(lambda: process.status() == psutil.STATUS_STOPPED, "stop among the starts")
+
+    monitor.say(("ping", 0), ("lease", boottime() - 1))  # A deadline that has passed shows when it is read.
+    process.resume()
+
+    monitor.listen(lambda: ("pong", 7) in monitor.heard, "end of the starts")
+    assert [message[0] for message in monitor.heard if message[0] in ("pong", "expired")] == ["pong", "expired", "pong"]
+
+
 def test_the_deadline_kills_although_the_agent_says_nothing(monitor) -> None:
     monitor.lease()
     hides = "trap '' TERM; setsid sleep 3001 & (setsid env -i sleep 3001 &); while :; do sleep 3001; done"
