@@ -17,8 +17,6 @@ from depalma.agent.runner import Runner
 from depalma.model import AttemptRef
 
 _MONITOR_S = 30.0
-#: After a sample that has taken longer there is an equal pause, so that a busy host has time for its lease.
-_SLOW_S = 0.5
 
 
 class AttemptPids(NamedTuple):
@@ -53,15 +51,12 @@ class Sampler:
         seen: set[tuple[ev.LocalAttempt, int]] = set()
         while True:
             await asyncio.sleep(until_wakeup_s())
-            began_s = boottime()
             running = self.running()
             before, seen = seen, {(each.attempt, each.executor.id) for each in running}
             for attempt, _ in seen - before:
                 spawn(listener.started(attempt))
             with contextlib.suppress(TimeoutError):  # The driver replaces a monitor that does not answer.
                 await listener.sampled(running)
-            if (took_s := boottime() - began_s) > _SLOW_S:
-                await asyncio.sleep(took_s)
 
     def tell_ends(self, event: ev.AnyEvent) -> None:
         """Tells the listeners of the attempts that have ended by an event of the runner."""
