@@ -83,7 +83,7 @@ class EventLoop:
             try:
                 monitor.receive()
             except EOFError:
-                monitor.handle_backlog()  # The next agent needs the effect of the last messages.
+                monitor.handle_backlog(whole=True)  # The next agent needs the effect of the last messages.
                 raise
         monitor.handle_backlog()
         if self._wakeup in ready:

@@ -10,7 +10,9 @@ import socket
 import subprocess
 import sys
 import time
+from collections import deque
 from collections.abc import Callable
+from itertools import batched
 from pathlib import Path
 
 from depalma.agent.directory.agent_directory import sign_lock
@@ -28,6 +30,8 @@ log = logging.getLogger(__name__)
 #: How much later than the monitor the watchdog acts: this share of the remaining lease, but at most so many seconds.
 #: That is far within the margin after which the work runs elsewhere, also if clocks differ (`model/machines/lease.py`).
 _WATCHDOG_SHARE, _WATCHDOG_S = 0.03, 0.3
+#: The end of a task takes the agent up to some milliseconds, and hundreds may come at once. Heartbeats pass between.
+_EXITS_AT_ONCE, _HANDLING_S = 32, 0.1
 
 OnMessages = Callable[[list[msg.FromMonitor]], None]
 #: Where the monitor's program is. It is started by its path, so that Python loads no site packages for it.
@@ -41,7 +45,8 @@ class MonitorConnection:
         self._on_messages = on_messages
         self._on_end = on_end
         self._channel = channel
-        self._waits_for_room = False
+        self._waits_for_room = self._goes_on = False
+        self._unhandled: deque[msg.FromMonitor] = deque()
         if channel is not None:
             asyncio.get_running_loop().add_reader(channel.sock, self._read)
 
@@ -76,8 +81,23 @@ class MonitorConnection:
         self._waits_for_room = False
         self.flush()
 
-    def _read(self) -> bool:
-        """Passes on the monitor's complete messages, and returns whether there were any."""
+    def _read(self) -> None:
+        """Passes on the monitor's complete messages for a moment, and leaves the rest to the next turn of the loop."""
+        if not self._unhandled:
+            self._receive()
+        until_s = boottime() + _HANDLING_S
+        while self._unhandled and boottime() < until_s:
+            self._on_messages([self._unhandled.popleft()])
+        if self._unhandled and not self._goes_on:
+            self._goes_on = True
+            asyncio.get_running_loop().call_soon(self._go_on)
+
+    def _go_on(self) -> None:
+        self._goes_on = False
+        self._read()
+
+    def _receive(self) -> bool:
+        """Adds the monitor's complete messages to those that wait, and returns whether there were any."""
         if self._channel is None:
             return False
         try:
@@ -85,18 +105,24 @@ class MonitorConnection:
         except (EOFError, OSError, ValueError):
             self._on_end()
             return False
-        if messages:
-            self._on_messages(messages)
+        for message in messages:
+            if isinstance(message, msg.Exits):
+                self._unhandled += (
+                    msg.Exits(list(some)) for some in batched(message.ends, _EXITS_AT_ONCE, strict=False)
+                )
+            else:
+                self._unhandled.append(message)
         return bool(messages)
 
     def drain(self) -> None:
-        """Reads the last messages of a monitor that is gone, and closes the channel."""
-        while self._read():
-            pass
+        """Passes on the last messages of a monitor that is gone, and closes the channel."""
+        while self._unhandled or self._receive():
+            self._on_messages([self._unhandled.popleft()])
         self.close()
 
     def close(self) -> None:
-        """Closes the channel."""
+        """Closes the channel, and drops the messages that were not passed on."""
+        self._unhandled.clear()
         if self._channel is not None:
             loop = asyncio.get_running_loop()
             loop.remove_reader(self._channel.sock)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import array
 import marshal
 import os
+import resource
 import socket
 import struct
 from collections import deque
@@ -71,17 +72,20 @@ class MonitorChannel:
                 data, ancillary, _, _ = self.sock.recvmsg(_READ_BYTES, _ANCILLARY_BYTES, socket.MSG_CMSG_CLOEXEC)
             except BlockingIOError:
                 break
-            except ConnectionError as error:
-                raise EOFError from error
+            except ConnectionError:
+                data, ancillary = b"", []
             for level, kind, payload in ancillary:
                 if level == socket.SOL_SOCKET and kind == socket.SCM_RIGHTS:
                     fds = array.array("i")
                     fds.frombytes(payload[: len(payload) - len(payload) % fds.itemsize])
                     self.received_fds.extend(fds)
+                    keep_descriptors_available(max(fds, default=0))
             if not data:
+                if messages := self._split():
+                    return messages  # The next call finds the end again.
                 raise EOFError
             self._in += data
-            if len(data) < _READ_BYTES // 2:
+            if len(data) < _READ_BYTES // 2 and not ancillary:  # The kernel stops after each message with descriptors.
                 break
         return self._split()
 
@@ -106,3 +110,13 @@ class MonitorChannel:
                 os.close(fd)
         while self.received_fds:
             os.close(self.received_fds.popleft())
+
+
+def keep_descriptors_available(newest: int) -> None:
+    """Doubles the soft limit of open files once the descriptor `newest` is beyond half of it.
+
+    Each worker costs the agent six descriptors, and the usual limit of 1024 is too low for a large host.
+    """
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if newest > soft // 2:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (min(2 * soft, hard), hard))

@@ -54,6 +54,8 @@ _LOOK_S = 0.2
 _CALM_S = 1.1
 _KILL_AGAIN_S = 0.05
 _KEEP_UP_S = 0.02
+#: After so long with the agent's messages, ends and limits are looked at.
+_BACKLOG_S = 0.2
 #: One sweep spends so long on moving files out of images.
 _KEEPING_S = 0.05
 #: /proc may list too few children while some of them end, so the list is read again at this interval.
@@ -155,16 +157,19 @@ class Monitor:
                 self._set(message)
             elif type(message) is msg.Ping and not message.number:
                 self.tell(msg.Pong(0))
+            elif type(message) is msg.Adopt:
+                self._backlog.appendleft(message)  # The worker runs already, and has to be lowered like the others.
             else:
                 self._backlog.append(message)
 
-    def handle_backlog(self) -> None:
-        """Handles the messages that have come so far, in order.
+    def handle_backlog(self, *, whole: bool = False) -> None:
+        """Handles waiting messages in order, for a moment or, with `whole`, until none is left.
 
         Expiry is checked before each, so that the agent hears of it before a refused start, which it would take for a
         failure.
         """
-        for _ in range(len(self._backlog)):
+        until_s = boottime() + _BACKLOG_S
+        while self._backlog and not self.stopping and (whole or boottime() < until_s):
             self._expire_if_due()
             self.handle(self._backlog.popleft())
 
@@ -234,7 +239,8 @@ class Monitor:
             self.reap()
         for process in self.unkillable.look(self.by_key, now):
             self.by_pid.pop(process.pid, None)
-            say(f"a task: {process.stuck}")
+            if process.stuck:
+                say(f"a task: {process.stuck}")
         if now >= self._next_look_s:
             self._next_look_s = now + LOOK_S
             for process in self._each_process():

@@ -42,6 +42,8 @@ class UnkillableProcesses:
         pids = {pid for pid in process.pids() if pid != process.pid or process.status is None}
         if not pids or not all(process_tree.is_stuck(pid) for pid in pids):
             return False
+        if any(now is not None and now.state == "R" for now in map(process_tree.stat, pids)):
+            return False  # It only waits for a processor on which to exit.
         process.stuck = "; ".join(_describe(pid, process) for pid in sorted(pids) if not _is_dead(pid))
         process.orphans.clear()
         if process.status is None:

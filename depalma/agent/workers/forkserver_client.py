@@ -22,7 +22,7 @@ from depalma.agent.workers.worker_handle import WorkerHandle
 log = logging.getLogger(__name__)
 
 _KEEP = 4
-#: A fork server is killed when a fork takes longer.
+#: A fork server is killed when it owes a worker, and has forked none for so long.
 _FORK_WITHIN_S = 5.0
 _MESSAGE_BYTES = 262_144
 
@@ -36,6 +36,7 @@ class ForkServerClient:
         self.key = 0  #: the monitor's name for it
         self.ready = False
         self.asked: dict[int, WorkerHandle] = {}
+        self.forked = 0  #: how many workers
         self.near, self.far = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.near.setblocking(False)
 
@@ -83,12 +84,16 @@ class ForkServerClients:
         except OSError:
             return False
         server.asked[handle.number] = handle
-        asyncio.get_running_loop().call_later(_FORK_WITHIN_S, self._give_up, server, handle.number)
+        asyncio.get_running_loop().call_later(_FORK_WITHIN_S, self._give_up, server, handle.number, server.forked)
         return True
 
-    def _give_up(self, server: ForkServerClient, number: int) -> None:
-        """Kills a fork server that has not forked the worker in time. `ended` then starts the worker directly."""
-        if number in server.asked and self._by_key.get(server.worker_key) is server:
+    def _give_up(self, server: ForkServerClient, number: int, forked: int) -> None:
+        """Kills a fork server that owes the worker, and has forked no other. `ended` then starts it directly."""
+        if number not in server.asked or self._by_key.get(server.worker_key) is not server:
+            return
+        if server.forked != forked:
+            asyncio.get_running_loop().call_later(_FORK_WITHIN_S, self._give_up, server, number, server.forked)
+        else:
             log.warning("a worker of code index %d could not be forked in time", server.worker_key.code_index)
             self._link.send(msg.Kill(server.key, 0.0))
             self._link.flush()
@@ -133,6 +138,7 @@ class ForkServerClients:
             else:
                 _, number, pid, start = message
                 handle = server.asked.pop(number)
+                server.forked += 1
                 self._link.adopt(msg.Adopt(handle.key, pid, start), server.worker_key.proven_user)
                 self._repeat(handle)
                 self._link.flush()

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import fcntl
 import os
-import resource
 import stat
 from contextlib import suppress
 
+from depalma.agent.monitor.channel import keep_descriptors_available
 from depalma.agent.workers.output_pipes import copy_to_spool, reopen
 
 #: After a small piece of output the pipe may fill for this long, so that not every `print` wakes the agent.
@@ -23,7 +23,7 @@ class OutputReader:
             raise ValueError("its output is no pipe")
         self._pipe = reopen(pipe)
         self._loss_pipe = reopen(loss_pipe)
-        _keep_descriptors_available(self._loss_pipe)
+        keep_descriptors_available(self._loss_pipe)
         self._spool = spool
         self._loop = asyncio.get_running_loop()
         self._pause: asyncio.TimerHandle | None = None
@@ -72,13 +72,3 @@ class OutputReader:
         copy_to_spool(self._pipe, self._spool, self._loss_pipe)
         os.close(self._pipe)
         os.close(self._loss_pipe)
-
-
-def _keep_descriptors_available(newest: int) -> None:
-    """Doubles the soft limit of open files once the descriptor `newest` is beyond half of it.
-
-    Each worker costs the agent six descriptors, and the usual limit of 1024 is too low for a large host.
-    """
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if newest > soft // 2:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (min(2 * soft, hard), hard))
