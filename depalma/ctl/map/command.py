@@ -35,7 +35,7 @@ from depalma.ctl.map.inputs import (
     table_of,
     take_own_inputs,
 )
-from depalma.ctl.map.tables import Table, listed
+from depalma.ctl.map.tables import Table, check_header, listed
 from depalma.ctl.map.tag_option import with_tag_told
 from depalma.ctl.option_values import Parsed
 from depalma.ctl.render.job_ending import exit_code
@@ -320,6 +320,7 @@ def _is_shell_line(words: Sequence[str]) -> bool:
 def _tasks(given: Command, headings: Row, rows: list[Row], options: Options) -> _Tasks:
     """Returns the command's template and the rows to run, without those that a resumed joblog lists as done."""
     names = tuple(heading.encode(errors="replace").decode() for heading in headings)  # A spec holds only UTF-8.
+    check_header(names)
     columns = Columns(count=max(map(len, rows)), names=names, literal_braces=options["literal_braces"])
     try:
         template = Template(given.words, columns, is_line=given.is_shell_line)

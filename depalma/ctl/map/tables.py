@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import click
 
-from depalma.model.submission.map_rows import Row
+from depalma.model.submission.map_rows import MAX_HEADINGS, MAX_HEADINGS_CHARACTERS, MAX_NAME_CHARACTERS, Row
 from depalma.model.submission.map_template import COLUMN_NAME
 from depalma.model.text.amounts import counted
 
@@ -42,6 +42,21 @@ def listed(cells: Sequence[str]) -> str:
     """Returns cells as messages show them, cut after a few lines."""
     text = ", ".join(map(repr, cells))
     return text if len(text) <= 400 else f"{text[:400]}…"
+
+
+def check_header(names: Row) -> None:
+    """Refuses a header that the masters would refuse in their own terms. Errors: click.UsageError."""
+    if len(names) > MAX_HEADINGS:
+        raise click.UsageError(f"the header has {len(names):,} columns; at most {MAX_HEADINGS:,} are allowed")
+    for place, name in enumerate(names, 1):
+        if len(name) > MAX_NAME_CHARACTERS:
+            raise click.UsageError(
+                f"the name of column {place} has {len(name):,} characters; at most {MAX_NAME_CHARACTERS:,} are allowed"
+            )
+    if (characters := sum(len(name) + 1 for name in names)) > MAX_HEADINGS_CHARACTERS:
+        raise click.UsageError(
+            f"the header has {characters:,} characters; at most {MAX_HEADINGS_CHARACTERS:,} are allowed"
+        )
 
 
 def cut(values: Sequence[str], file: str, colsep: re.Pattern[str] | None, *, has_header: bool) -> Table:
@@ -167,6 +182,11 @@ def _lines(lines: Sequence[str], separator: str, place: str) -> Iterator[_Line]:
                 yield _Line(start + 1, row)
             start = reader.line_num
     except csv.Error as error:
+        if "field limit" in str(error):
+            raise click.UsageError(
+                f"{place} {start + 1} has a cell of more than {csv.field_size_limit():,} characters, which is the "
+                "limit; put such a value into a file, and the file's name into the table"
+            ) from error
         raise click.UsageError(
             f"{place} {start + 1} cannot be read ({error}); a cell that begins with a quote ends with one, "
             "and quotes within it are doubled"

@@ -12,6 +12,10 @@ from itertools import count, takewhile
 from depalma.model.jobs import Columns
 
 Row = tuple[str, ...]
+#: The most columns of a header, and the most characters of one name, as for any list or text of a request.
+MAX_HEADINGS = MAX_NAME_CHARACTERS = 16_384
+#: Of all names together, each with a separator.
+MAX_HEADINGS_CHARACTERS = 131_072
 #: One entry of a row, as `shlex.quote` writes it. It may be cut anywhere, since views shorten arguments.
 ENTRY = re.compile(r"""(?<!\S)(_\w+)=((?:'[^']*'?|"'?"?|[^\s'"]+)*)""")
 _WHOLE_ROW = re.compile(r"""\s*+(?:_\w++=(?:'[^']*+'|"'"|[^\s'"]++)*+(?:\s++|\Z))*+""")

@@ -27,6 +27,10 @@ def directory(own_environment, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
+def wide(columns, prefix):
+    return "".join(",".join(f"{start}{at}" for at in range(columns)) + "\n" for start in (prefix, ""))
+
+
 def dry_run(line, table):
     Path("t").write_bytes(table if isinstance(table, bytes) else table.encode())
     return CliRunner().invoke(cli, ["map", "--dry-run", *shlex.split(line)], input=table)
@@ -85,6 +89,10 @@ def test_read(line, table, commands):
         (NAMED, CLEAN + CLEAN, "t, line 4 repeats the header"),
         (NAMED, CLEAN + 'c,"1,2\nd,3,4\n', "t, line 4 cannot be read"),
         (NAMED, '"run,layers\n', "t, line 1 cannot be read"),
+        pytest.param(NAMED, CLEAN + f"c,{'x' * 200_000},1\n", "t, line 4 has a cell of more than 131,072", id="cell"),
+        pytest.param("--csv t e {c1}", wide(20_000, "c"), "has 20,000 columns; at most 16,384", id="columns"),
+        pytest.param("--csv t e {column1}", wide(15_000, "column"), "at most 131,072 are", id="names"),
+        pytest.param("--csv t e {a}", f"a,{'b' * 20_000}\n1,2\n", "column 2 has 20,000 characters", id="name"),
         (NAMED, CLEAN.encode("cp1252"), "t: not UTF-8: byte 0xe4 at 16, in line 2; save it as UTF-8"),
         (NAMED, "Runs,,\n" + CLEAN.replace("rate", "Rate"), "{rate}: no column has this name: t, line 2 has 'run', "),
         ("--csv t e {Run}", "Runs,,\n" + CLEAN, "{Run}: no column has this name: t, line 2 has 'run', 'layers'"),
