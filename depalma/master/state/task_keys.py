@@ -52,6 +52,11 @@ class TaskKeys:
         """Returns whether a task has been compared. It may start only then."""
         return position < len(self._compared) and self._compared[position] == 1
 
+    @property
+    def not_reused(self) -> int:
+        """How many tasks have been compared, and equal no earlier one."""
+        return self._compared.count(1) - self.reused
+
     def key_of(self, position: int) -> bytes:
         """Returns a task's key; no bytes before it has been compared."""
         return bytes(self._keys[position * KEY_BYTES : (position + 1) * KEY_BYTES]) if self.has_key(position) else b""

@@ -10,6 +10,7 @@ from functools import partial
 from operator import methodcaller
 from pathlib import Path
 from typing import NamedTuple
+from weakref import WeakValueDictionary
 
 import msgspec
 from blake3 import blake3
@@ -18,7 +19,7 @@ from msgspec.structs import replace
 from depalma.common.blob_files.errors import UnknownBlob
 from depalma.common.blob_files.tree_reading import read_index
 from depalma.common.files import archive, gzip_blocks, names, task_files
-from depalma.common.files.trees import Kind, Member
+from depalma.common.files.trees import Kind, Member, TreeIndex
 from depalma.errors import ArchiveError
 from depalma.master.blobs.service import BlobService
 from depalma.model.data.manifests import Manifest, is_chunked
@@ -45,6 +46,8 @@ class Contents:
     def __init__(self, blobs: BlobService) -> None:
         self._blobs = blobs
         self._digests: OrderedDict[Stored, bytes] = OrderedDict()
+        self._indexes: WeakValueDictionary[str, TreeIndex] = WeakValueDictionary()
+        self._reading: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def digest_of(self, files: Stored) -> bytes:
         """Returns a digest that is equal for equal names, bytes, links and rights to execute. Errors: UNREADABLE."""
@@ -69,8 +72,15 @@ class Contents:
 
     async def listing_of_tree(self, digest: str) -> Listing:
         """Reads the index of a tree, and none of its files. Errors: UNREADABLE."""
-        index = await self._blobs.read_chunked(digest, partial(read_index, digest=digest))
-        return await asyncio.to_thread(listing_of_members, index.members())
+        return await asyncio.to_thread(listing_of_members, (await self.index_of(digest)).members())
+
+    async def index_of(self, digest: str) -> TreeIndex:
+        """Returns a tree's index. Its users share it, since 100,000 files take 50 MB. Errors: UNREADABLE."""
+        async with self._reading.setdefault(digest, asyncio.Lock()):
+            if (index := self._indexes.get(digest)) is None:
+                index = await self._blobs.read_chunked(digest, partial(read_index, digest=digest))
+                self._indexes[digest] = index
+            return index
 
     async def _head(self, digest: str) -> bytes:
         if not is_chunked(digest):

@@ -72,10 +72,14 @@ class Explainer:
             lines += [await self._line_of_waiting(len(waiting))] if waiting else []
         except UNREADABLE as error:
             lines.append(f"What differs cannot be said now: {error}")
+        not_reused = keys.not_reused if only is None else len(running)
         if only is None and job.total > _MOST_TASKS:
-            lines.append(f"Only the first {_MOST_TASKS:,} tasks were looked at.")
+            lines.append(
+                f"Only the first {_MOST_TASKS:,} tasks are explained. "
+                f"Of all {job.total:,}, {keys.reused:,} are reused and {not_reused:,} are not."
+            )
         tasks = None if job.awaits_tasks else job.total
-        return ReuseForecast(name=job.spec.name, tasks=tasks, reused=keys.reused, running=len(running), lines=lines)
+        return ReuseForecast(name=job.spec.name, tasks=tasks, reused=keys.reused, running=not_reused, lines=lines)
 
     def _subject(self, tasks: int) -> str:
         if self._job.awaits_tasks:

@@ -16,7 +16,6 @@ from depalma import items
 from depalma.common.files import names
 from depalma.common.files.trees import TreeIndex
 from depalma.master.leader.context import LeaderContext
-from depalma.master.leader.file_tasks import tree_index
 from depalma.master.leader.job_outputs import attempt_outputs_for, job_outputs_for
 from depalma.master.leader.reuse.contents import Contents, Listing, Stored, listing_of_members
 from depalma.master.state.jobs import Job
@@ -166,7 +165,7 @@ class Given:
 
     async def _own_files(self, tree: Payload, index: int) -> Part:
         """Returns the part of a tree that one task gets."""
-        self._tree = self._tree or await tree_index(self._context.blobs, tree)
+        self._tree = self._tree or await self._contents.index_of(tree.digest)
         try:
             members = self._tree.members_at(own_paths(self.job.spec, await self.argument_of(index) or b""))
         except KeyError:  # The task will fail.
