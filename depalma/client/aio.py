@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 
@@ -24,6 +25,7 @@ from depalma.client.executors.async_futures import AsyncTaskFuture
 from depalma.client.executors.executor import Executor
 from depalma.client.executors.futures import LoneFuture, PendingFutures
 from depalma.client.functions import Function
+from depalma.client.http.late_response import inner_response
 from depalma.client.http.transport import Exchange, Request, Response, SendTo, Wait
 from depalma.client.jobs import calls
 from depalma.client.jobs import changes as job_changes
@@ -50,6 +52,7 @@ from depalma.errors import DepalmaError
 from depalma.model import EventView, JobView, ScheduleView
 from depalma.model.api.accounting import JobUse
 from depalma.model.api.views import ExecGranted
+from depalma.model.protocols.http_headers import LATE_TYPE
 from depalma.model.protocols.results import TaskResult
 from depalma.model.submission.reuse import ReuseForecast
 
@@ -408,7 +411,7 @@ class AsyncClient(
             trace, trust = RequestTrace(), self._core.connections.trust
             context = verifying(trust)
             try:
-                answer = await self._send(step, request, exchange.headers, trace)
+                answer = await self._send(step, exchange, trace)
             except (OSError, aiohttp.ClientError) as error:  # TimeoutError is an OSError
                 if trace.begun:
                     exchange.unanswered()
@@ -450,27 +453,36 @@ class AsyncClient(
         finally:
             await self._sessions.pop(loop)[0].close()
 
-    async def _send(
-        self, attempt: SendTo, request: Request, headers: Sequence[tuple[str, str]], trace: RequestTrace
-    ) -> Response:
+    async def _send(self, attempt: SendTo, exchange: Exchange, trace: RequestTrace) -> Response:
         """Makes one HTTP attempt at one master, without retries, and returns the whole response.
 
         `trace` records whether the request has begun, which tells the caller if a failed write may have arrived.
         """
-        session = await self._session()
-        async with session.request(
+        session, request, clock = await self._session(), exchange.request, asyncio.get_running_loop().time
+        sending = session.request(
             request.method,
             URL(attempt.url + request.path, encoded=True),
             data=request.body or None,
-            headers=list(headers),
-            timeout=aiohttp.ClientTimeout(total=attempt.timeout_s),
+            headers=exchange.headers,
+            timeout=aiohttp.ClientTimeout(),
             allow_redirects=False,
             ssl=verifying(self._core.connections.trust),
             trace_request_ctx=trace,
             skip_auto_headers=("Content-Type", "User-Agent", "Accept-Encoding"),
-        ) as response:
-            lowered = {name.lower(): value for name, value in response.headers.items()}
-            return Response(response.status, lowered, await response.read())
+        )
+        async with asyncio.timeout(attempt.timeout_s) as silence, sending as response:
+            headers = {name.lower(): value for name, value in response.headers.items()}
+            is_late = response.status == 202 and headers.get("content-type") == LATE_TYPE
+            pieces, patience_s = [], attempt.timeout_s
+            async for piece in response.content.iter_any():
+                pieces.append(piece)
+                if is_late:
+                    patience_s = exchange.heartbeat(attempt, clock())
+                silence.reschedule(clock() + patience_s)
+        if not is_late:
+            return Response(response.status, headers, b"".join(pieces))
+        inner = inner_response(headers, partial(next, iter(pieces), b""), lambda: None)
+        return Response(inner.status, inner.headers, inner.read())
 
 
 class AsyncGraph(JobGraph):

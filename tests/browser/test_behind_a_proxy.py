@@ -51,6 +51,19 @@ def test_it_says_what_the_proxy_must_pass_on(page: Page, nginx: Nginx, cluster: 
     page.get_by_text("must pass on WebSockets").wait_for()
 
 
+def test_it_waits_for_a_leader_that_works(page: Page, nginx: Nginx, cluster: LocalCluster) -> None:
+    """Long polls that nothing ends stand for slow work, since the page does not say that they wait on purpose."""
+    ask = """async ([module, token, path]) => {
+        const { response, content } = await (await import(module)).request("GET", path, undefined, token);
+        return [response.status, JSON.parse(new TextDecoder().decode(content))];
+    }"""
+    page.goto(f"{nginx.documented}/ui")
+    token, path = Path(cluster.token_file).read_text().strip(), "/v1/jobs?wait=7s&index=1000000"
+    with page.expect_response(lambda response: path in response.url) as outer:
+        status, answer = page.evaluate(ask, [f"{nginx.documented}/ui/static/core/api.js", token, path])
+    assert (outer.value.status, status, answer["jobs"]) == (202, 200, [])
+
+
 def test_it_works_below_a_path_and_outlives_the_leader(page: Page, nginx: Nginx, cluster: LocalCluster) -> None:
     page.goto("about:blank")
     requested: list[str] = []

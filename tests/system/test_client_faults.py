@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from depalma import Client, DepalmaError, LocalCluster, NoLeader
+from depalma.client.http.transport import Exchange, Request
 from depalma.client.jobs.handles import JobHandle
 
 Fresh = Callable[..., LocalCluster]
@@ -94,6 +95,32 @@ def test_a_frozen_leader_is_left_and_does_no_harm_when_it_wakes(fresh_cluster: F
         cluster.wait_ready()
         assert cluster.leader() not in frozen
         assert client.submit(slow_square, 10).result(60) == 100
+
+
+@pytest.mark.long
+def test_a_leader_that_freezes_while_it_works_is_left(
+    fresh_cluster: Fresh, wait_until: WaitUntil, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = fresh_cluster(agents=1, settings={"lease_s": 60.0})
+    leader, heartbeat, frozen = "", Exchange.heartbeat, []
+
+    def freeze_once(*arguments: Any) -> float:
+        if leader and not frozen:
+            frozen.append(leader)
+            cluster.pause(leader)
+            cluster.resume("h1")
+        return heartbeat(*arguments)
+
+    with cluster.client() as client:
+        task = f"/v1/tasks/{client.command(['sleep', '600']).id}.0"
+        wait_until(lambda: client.get(task)["state"] == "running")
+        leader = cluster.leader()
+        cluster.pause("h1")  # The leader now needs seconds for its answer.
+        monkeypatch.setattr(Exchange, "heartbeat", freeze_once)
+        answer = client.request(Request("GET", f"{task}/live-files", raw=True))
+        cluster.resume(leader)
+    assert frozen
+    assert answer.master not in ("", leader)
 
 
 def test_each_submission_through_a_dying_leader_makes_one_job(fresh_cluster: Fresh) -> None:

@@ -164,6 +164,13 @@ def test_a_dry_run_of_a_map_says_which_files_are_new(ctl, tmp_path):
 
 
 @pytest.mark.long
+def test_a_dry_run_that_outlasts_the_timeout_answers_and_counts_all_tasks(ctl):
+    values = "\n".join(map(str, range(100_000)))
+    said = ctl("--timeout", "2", "map", "--reuse", "--in-scratch", "--dry-run", "echo {}", stdin=values).stdout
+    assert "Of all 100,000, 0 are reused and 100,000 are not." in said
+
+
+@pytest.mark.long
 def test_a_file_of_stdout_is_reused_as_an_output(ctl, witness, tmp_path):
     words = ("submit", "--wait", "--reuse", "--env", "WITNESS", "--stdout", "said", "--output", "said")
     for _ in range(2):

@@ -9,6 +9,7 @@ import json
 import os
 import urllib.request
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -116,6 +117,32 @@ async def test_the_asyncio_client_works_there_too(nginx: Nginx, cluster: LocalCl
     async with AsyncClient([nginx.documented], token_file=cluster.token_file, ca=nginx.ca) as client:
         job = await client.map(abs, [-1, -2])
         assert [result async for result in job.results()] == [1, 2]
+
+
+def test_a_silent_host_is_named_on_every_way_to_the_leader(
+    nginx: Nginx, cluster: LocalCluster, ctl: Any, wait_until: Any
+) -> None:
+    """The leader waits five seconds for the host, which is longer than these clients bear silence."""
+
+    def ask(url: str) -> None:
+        ca = cluster.ca if url in cluster.masters else nginx.ca
+        with Client([url], token_file=cluster.token_file, ca=ca, deadline_s=3.0) as impatient:
+            impatient.get(f"/v1/tasks/{job.id}.0/live-files")
+
+    with cluster.client() as client, ThreadPoolExecutor(5) as threads:
+        job = client.command(["sleep", "600"])
+        wait_until(lambda: client.get(f"/v1/tasks/{job.id}.0")["state"] == "running")
+        cluster.pause("h1")
+        try:
+            asked = [threads.submit(ask, url) for url in (nginx.documented, nginx.bare, *cluster.masters)]
+            words = "--timeout", "3", "result", str(job.id), "--output", "out"
+            said = ctl(*words, env={"DEPALMA_CA": cluster.ca}, code=None).stderr
+            errors = [str(one.exception()) for one in asked]
+        finally:
+            cluster.resume("h1")
+            job.cancel()
+    assert [message for message in (said, *errors) if "host h1: it does not answer" not in message] == []
+    wait_until(lambda: nginx.access_log.read_text().count("/live-files") == 2)
 
 
 def test_exec_finds_the_leader_or_asks_for_websockets(

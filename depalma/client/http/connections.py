@@ -9,15 +9,18 @@ import socket
 import threading
 import time
 from contextlib import closing
+from functools import partial
 from io import BufferedReader
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from depalma.client.http import sockets
+from depalma.client.http.late_response import inner_response
 from depalma.client.http.response import HttpResponse
 from depalma.client.http.transport import Endpoints, Exchange, Request, Response, SendTo, Wait
 from depalma.common.security.pinned import context_trusting
 from depalma.errors import ConfigError, DepalmaError, NoLeader
+from depalma.model.protocols.http_headers import LATE_TYPE
 
 if TYPE_CHECKING:
     from depalma.common.security.trust import Trust
@@ -252,7 +255,7 @@ class ConnectionPool:
                 continue
             try:
                 headers = {**dict(exchange.headers), "Authorization": f"Bearer {self.token}"}
-                result = self._send(step, exchange.request, headers, exchange)
+                result = self._send(step, exchange, headers)
             except FAILURES as error:
                 exchange.failed(step, error, time.monotonic())
                 continue
@@ -260,9 +263,7 @@ class ConnectionPool:
             if exchange.answered(step, answer, time.monotonic()):
                 return result
 
-    def _send(
-        self, attempt: SendTo, request: Request, headers: dict[str, str], exchange: Exchange
-    ) -> Response | HttpStream:
+    def _send(self, attempt: SendTo, exchange: Exchange, headers: dict[str, str]) -> Response | HttpStream:
         """Makes one attempt at one master.
 
         If a kept-alive connection turns out to be closed, the request is sent again on a new one.
@@ -275,7 +276,7 @@ class ConnectionPool:
             elif connection.sock is not None and connection.sock.gettimeout() != attempt.timeout_s:
                 connection.sock.settimeout(attempt.timeout_s)
             try:
-                return self._converse(connection, attempt, request, headers)
+                return self._converse(connection, attempt, exchange, headers)
             except self._stale:
                 connection.close()
                 if not reused:
@@ -287,13 +288,17 @@ class ConnectionPool:
                 raise
 
     def _converse(
-        self, connection: HttpConnection, attempt: SendTo, request: Request, headers: dict[str, str]
+        self, connection: HttpConnection, attempt: SendTo, exchange: Exchange, headers: dict[str, str]
     ) -> Response | HttpStream:
         """Sends a request and reads the response.
 
         The connection then returns to the pool, unless it is closing or carries a stream.
         """
+        request = exchange.request
         response = connection.exchange(request, headers)
+        if response.status == 202 and response.getheader("content-type") == LATE_TYPE:
+            wait_on = partial(self._wait_on, connection, attempt, exchange)
+            response = inner_response(response.headers, response.read_piece, wait_on)
         is_web_page = response.getheader("content-type").startswith("text/html")  # such as the login of a proxy
         if request.stream and response.status < 300 and not is_web_page:
             return HttpStream(attempt.url, Response(response.status, response.headers), connection, response)
@@ -303,6 +308,13 @@ class ConnectionPool:
         else:
             self.put(attempt.url, connection)
         return answer
+
+    def _wait_on(self, connection: HttpConnection, attempt: SendTo, exchange: Exchange) -> None:
+        """Takes a heartbeat. Errors: DepalmaError, if the client was closed meanwhile."""
+        if self.is_closed:
+            raise DepalmaError("the client is closed")
+        assert connection.sock is not None
+        connection.sock.settimeout(exchange.heartbeat(attempt, time.monotonic()))
 
     def take(self, url: str) -> HttpConnection | None:
         """Removes and returns an idle connection to a base URL, if there is one.

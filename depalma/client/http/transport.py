@@ -5,6 +5,8 @@ response, so a plain retry could submit a job twice. Therefore all attempts of o
 by which the masters recognise a repeated write. That makes retries safe, so the first attempt gets only a short timeout
 before another master is asked. If the deadline passes, the error says whether any attempt may have reached a leader.
 
+Timeouts and the deadline measure silence. A leader that needs long sends heartbeats, and is waited for.
+
 A general library for retries was rejected, because the retry policy is part of the protocol (docs/adr/0002). It is
 written once, as the state machine `Exchange`, which `connections.py` (threads) and `aio.py` (asyncio) drive: they ask
 `next` for the next step, do it, and report the outcome.
@@ -23,7 +25,7 @@ from urllib.parse import quote, urlencode
 from depalma.client.connecting.login import expiry_warning, log_warning, logins
 from depalma.common.back_off import pauses
 from depalma.errors import DepalmaError, HoldersSilent, NoLeader, Rejected
-from depalma.model.protocols.http_headers import LOGIN_HEADER, USER_AGENT
+from depalma.model.protocols.http_headers import HEARTBEAT_HEADER, LOGIN_HEADER, USER_AGENT
 from depalma.upgrades.previous_masters import is_earlier_master, with_versions
 
 if TYPE_CHECKING:
@@ -37,9 +39,11 @@ BYTES = "application/octet-stream"
 BACKOFF_S = (0.02, 0.5)
 #: A master that could not be reached is not taken for the leader, whoever says so, for this long.
 AVOID_S = 0.4
-#: How long the first attempt may stay unanswered before another master is asked; later ones wait longer.
+#: How long the first attempt may stay silent before another master is asked; later ones wait longer.
 #: Short, because a frozen leader looks like this, and cheap when wrong, because all attempts carry one key.
 ATTEMPT_S = 1.0
+#: How often a call gets back the time that a leader has worked before it was lost. The request may be what kills them.
+RESTARTS = 3
 #: Slowest upload that is still waited for.
 UPLOAD_BYTES_PER_S = 4_000_000.0
 #: How long a master without room for a large body is waited for, also beyond the deadline: it does answer.
@@ -282,6 +286,10 @@ class Exchange:
         self._pauses = pauses(*BACKOFF_S)
         self._resume_at = 0.0
         self._timeouts = 0
+        self._silent_since = now  #: the beginning of the present attempt, or its last heartbeat
+        self._worked_s = 0.0  #: for how long the present attempt has had heartbeats
+        self._restarts = 0
+        self.excused_s = 0.0  #: the time for which leaders have worked before they were lost; it has moved the deadline
         self._was_busy = False
         self._misdirected = 0  #: attempts that a proxy has passed to a follower
         self._errors: dict[str, str] = {}
@@ -302,6 +310,7 @@ class Exchange:
         request = self.request
         headers = [("Accept", request.accept), (LOGIN_HEADER, self._endpoints.logins), *request.headers]
         headers.append(("User-Agent", self._endpoints.user_agent))
+        headers.append((HEARTBEAT_HEADER, f"{request.wait_s:g}"))
         if request.content_type:
             headers.append(("Content-Type", request.content_type))
         if request.key:
@@ -323,10 +332,24 @@ class Exchange:
         for url in self._endpoints.order(now):
             if url not in self._tried:
                 self._tried.add(url)
+                self._silent_since, self._worked_s = now, 0.0
                 return SendTo(url, self._attempt_timeout_s(now))
         if all(self._errors.get(url, "").startswith(UNTRUSTED) for url in self._endpoints.urls):
             raise NoLeader(f"no master proves to be one: {self._error_list()}; {_PROXY_CA}")  # retrying cannot help
         return self._back_off(now)
+
+    def heartbeat(self, attempt: SendTo, now: float) -> float:
+        """Notes that the leader still works on an attempt, and returns how long it may be silent from now on."""
+        self._worked_s += now - self._silent_since
+        self._silent_since = now
+        return max(attempt.timeout_s, ATTEMPT_S)  # The deadline may have cut the attempt short.
+
+    def _excuse_work(self) -> None:
+        """Moves the deadline after the loss of a working leader, so that the next one is sought as long as ever."""
+        if self._worked_s and self._restarts < RESTARTS:
+            self._restarts += 1
+            self._deadline += self._worked_s
+            self.excused_s += self._worked_s
 
     def answered(self, attempt: SendTo, answer: Response, now: float) -> bool:
         """Takes a response, and returns True if it is final and False if the request has to be sent again.
@@ -351,6 +374,8 @@ class Exchange:
             if problem.get("code") == "blob_unreachable" and self.request.method not in _WRITES:
                 self._silent_holders[attempt.url] = str(problem.get("detail", ""))
             self._maybe_done |= status != 421 and problem.get("code") != "no_leader"
+            if problem.get("code") in ("no_leader", "outcome_unknown"):
+                self._excuse_work()
             if status == 429:
                 self._resume_at = now + min(float(problem.get("retry_after_s") or 0.0), BACKOFF_S[1])
             if answer.is_proxied:
@@ -382,6 +407,7 @@ class Exchange:
     def failed(self, attempt: SendTo, error: BaseException, now: float) -> None:
         """Notes that an attempt has failed to connect, or has timed out, so that `next` chooses another master."""
         self._errors[attempt.url] = _describe(error)
+        self._excuse_work()
         if now < self._deadline:  # An attempt that the deadline has cut short says nothing about its master.
             self._silent_holders.pop(attempt.url, None)
         self._maybe_done |= getattr(error, "errno", None) not in _NEVER_SENT

@@ -35,8 +35,9 @@ from depalma.master.api.client_versions import check_client
 from depalma.master.api.context import Api, now
 from depalma.master.api.forwarding import FORWARDED, Forwarder
 from depalma.master.api.job_totals import JobTotals
+from depalma.master.api.open_requests import OpenRequests
 from depalma.master.api.problems import Problem, shown
-from depalma.master.api.request_parsing import check_query, query_choice, too_large
+from depalma.master.api.request_parsing import check_query, query_choice, query_flag, too_large
 from depalma.master.api.route import ROUTES_BY_HANDLER, Mode, Route
 from depalma.master.api.routes import (
     agents,
@@ -174,6 +175,7 @@ API_ROUTES: tuple[Route, ...] = (
 )
 _CONSISTENCY = ("linearizable", "stale")
 API: web.AppKey[Api] = web.AppKey("api", Api)
+_OPEN: web.AppKey[OpenRequests] = web.AppKey("open_requests", OpenRequests)
 #: Connections that are idle, or slow to send their request headers, are closed after this long.
 IDLE_S = 60.0
 
@@ -197,6 +199,7 @@ def make_api(services: Services, routes: tuple[Route, ...]) -> web.Application:
         },
     )
     app[API] = api
+    app[_OPEN] = OpenRequests(services, partial(_add_headers, api))
     app[ROUTES_BY_HANDLER] = {}
     app[result_streams.STREAMS] = streams
     app[task_streams.TICKETS] = {}
@@ -210,7 +213,7 @@ def make_api(services: Services, routes: tuple[Route, ...]) -> web.Application:
         app.router.add_route(route.method, path, handler, expect_handler=partial(_expect, api, route))
         if route.method == "GET" and route.path not in own_heads:
             app.router.add_route("HEAD", path, handler)
-    app.on_response_prepare.append(partial(_add_headers, api))
+    app.on_response_prepare.append(partial(_begin_response, api))
 
     async def stop(_: web.Application) -> None:
         """Ends the result streams and the waiting requests when the master shuts down."""
@@ -222,15 +225,19 @@ def make_api(services: Services, routes: tuple[Route, ...]) -> web.Application:
     async def cleanup(_: web.Application) -> None:
         await forwarder.close()
 
-    async def noting_uses(_: web.Application) -> AsyncIterator[None]:
-        """Runs the periodic recording of when tokens were last used, for as long as the application lives."""
-        task = asyncio.create_task(users.keep_noting_uses(api), name="uses of tokens")
+    async def periodic_work(_: web.Application) -> AsyncIterator[None]:
+        """Records when tokens were last used, and looks after open requests, for as long as the application lives."""
+        tasks = (
+            asyncio.create_task(users.keep_noting_uses(api), name="uses of tokens"),
+            asyncio.create_task(app[_OPEN].run(), name="open requests"),
+        )
         yield
-        task.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await task
+        for task in tasks:
+            task.cancel()
+            with contextlib.suppress(asyncio.CancelledError):
+                await task
 
-    app.cleanup_ctx.append(noting_uses)
+    app.cleanup_ctx.append(periodic_work)
     app.on_shutdown.append(stop)
     app.on_cleanup.append(cleanup)
     return app
@@ -300,7 +307,9 @@ async def _serve(api: Api, route: Route, request: web.Request, handler: Handler)
         leader = await api.leader()
         if leader != api.services.master_id:
             _check_may_forward(api, route, request, leader)
+            request.app[_OPEN].begin_forwarding(request)
             return await api.forwarder.forward(request, leader, write=route.mode is Mode.WRITE, raw=route.raw_body)
+    request.app[_OPEN].begin(request, is_read=_is_read(route, request))
     if route.mode is Mode.READ:
         if not stale:
             await api.services.barrier()
@@ -312,6 +321,13 @@ async def _serve(api: Api, route: Route, request: web.Request, handler: Handler)
         await api.state_at_rest()
     api.access.check_subject(route.permission, request)
     return await handler(request)
+
+
+def _is_read(route: Route, request: web.Request) -> bool:
+    """Returns whether a request changes nothing, so that its handler may be cancelled at any point."""
+    if route.mode is Mode.WRITE:
+        return "dry_run" in route.query and query_flag(request, "dry_run")
+    return route.mode is Mode.READ or (route.mode is Mode.LOCAL and route.method == "GET")
 
 
 def _check_may_forward(api: Api, route: Route, request: web.Request, leader: str) -> None:
@@ -376,14 +392,21 @@ def _http_problem(error: web.HTTPException, request: web.Request) -> Problem:
     return Problem("bad_field", error.reason, status=error.status)
 
 
-async def _add_headers(api: Api, request: web.Request, response: web.StreamResponse) -> None:
-    """Adds the headers that every response has, just before it is sent, and notes that the response has begun."""
+async def _begin_response(api: Api, request: web.Request, response: web.StreamResponse) -> None:
+    """Notes that a response is about to be sent, and completes its headers."""
     api.bodies.release(asyncio.current_task())  # An answer may be a stream without an end.
+    request.app[_OPEN].end(response)
     headers, caller = response.headers, api.caller
     if (served := SERVED.get(None)) is not None:
         served.answering = True
     if caller.kind == "personal" and caller.expires_at is not None and caller.expires_at - now() < WARN_S:
         headers[EXPIRES_HEADER] = str(int(caller.expires_at))
+    _add_headers(api, request, response)
+
+
+def _add_headers(api: Api, request: web.Request, response: web.StreamResponse) -> None:
+    """Adds the headers that every response has."""
+    headers = response.headers
     # A forwarded response has the leader's own values, which stay.
     if "Depalma-Index" not in headers:
         headers["Depalma-Index"] = str(api.state.version)

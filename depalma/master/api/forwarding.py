@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hmac
 import io
+import socket
 from collections.abc import Mapping
 
 import aiohttp
@@ -17,13 +18,13 @@ from depalma.common.security.trust import verifying
 from depalma.master.api.body_budget import BodyBudget
 from depalma.master.api.caller import SERVED
 from depalma.master.api.problems import Problem
-from depalma.master.api.request_parsing import PUBLIC_BODY_BYTES, query_wait_s, read_body
+from depalma.master.api.request_parsing import PUBLIC_BODY_BYTES, read_body
 from depalma.master.api.services import Services
 from depalma.master.leader.known_masters import urls
 from depalma.model.data.manifests import MAX_MANIFEST_BYTES
 from depalma.model.protocols.agents import HOST_HEADER
 from depalma.model.protocols.blobs import FOR_MASTERS_HEADER
-from depalma.model.protocols.http_headers import LOGIN_HEADER
+from depalma.model.protocols.http_headers import HEARTBEAT_HEADER, LOGIN_HEADER
 from depalma.model.protocols.results import SESSION_HEADER
 
 FORWARDED = "Depalma-Forwarded"
@@ -35,6 +36,7 @@ _PASSED_ON = (
     "Authorization",
     "Content-Type",
     FOR_MASTERS_HEADER,
+    HEARTBEAT_HEADER,
     HOST_HEADER,
     LOGIN_HEADER,
     "Depalma-Seen",
@@ -52,7 +54,8 @@ _OWN = frozenset(
 )  # fmt: skip
 #: Responses up to this size are forwarded in one piece, larger ones as a stream.
 _WHOLE_BYTES = 256 * 1024
-_ANSWER_S = 15.0
+#: The leader may take any time to answer, but a connection on which its machine acknowledges nothing for 15 s ends.
+_KEEPALIVE = {socket.TCP_KEEPIDLE: 5, socket.TCP_KEEPINTVL: 2, socket.TCP_USER_TIMEOUT: 15_000}
 _CONNECT_S = 1.0
 #: How often it is checked whether the leader that was asked still leads.
 _CHECK_S = 0.05
@@ -80,7 +83,7 @@ class Forwarder:
     def http(self) -> aiohttp.ClientSession:
         """Returns the HTTP client session for requests to other masters, which is created at its first use."""
         if self._session is None:
-            connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=15)
+            connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=15, socket_factory=_watched_socket)
             self._session = aiohttp.ClientSession(
                 connector=connector, auto_decompress=False, trace_configs=[noting()], skip_auto_headers=["User-Agent"]
             )
@@ -119,7 +122,7 @@ class Forwarder:
         headers = {name: request.headers[name] for name in _PASSED_ON if name in request.headers}
         headers[FORWARDED] = "1"
         headers[FORWARDED_FOR] = self._signed(request.remote or "")
-        timeout = aiohttp.ClientTimeout(sock_connect=_CONNECT_S, sock_read=query_wait_s(request) + _ANSWER_S)
+        timeout = aiohttp.ClientTimeout(sock_connect=_CONNECT_S)
         response: web.StreamResponse | None = None
         sent = RequestTrace()
         try:
@@ -170,6 +173,14 @@ class Forwarder:
             if asked != leader and until.when() is None:
                 until.reschedule(loop.time())
         self._timer = loop.call_later(_CHECK_S, self._check_leader) if self._pending else None
+
+
+def _watched_socket(address: aiohttp.AddrInfoType) -> socket.socket:
+    made = socket.socket(*address[:3])
+    made.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for option, value in _KEEPALIVE.items():
+        made.setsockopt(socket.IPPROTO_TCP, option, value)
+    return made
 
 
 def _sendable(body: bytes) -> bytes | io.BytesIO | None:

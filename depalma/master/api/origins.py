@@ -14,7 +14,7 @@ _ADDRESS = re.compile(r"[a-z0-9._-]+:\d+")
 _SCHEMES = {"off": ("http",), "on": ("https",)}
 _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
 _PREFLIGHT = {
-    "Access-Control-Allow-Headers": "Authorization, Content-Type, Depalma-Seen, Idempotency-Key",
+    "Access-Control-Allow-Headers": "Authorization, Content-Type, Depalma-Heartbeat, Depalma-Seen, Idempotency-Key",
     "Access-Control-Allow-Methods": "GET, POST, PUT, PATCH, DELETE",
     "Access-Control-Max-Age": "600",
 }

@@ -1,4 +1,4 @@
-"""The HTTP headers that name the versions of both sides and a login, or warn that a token expires soon. [pure]"""
+"""The HTTP headers that name versions and a login, ask for heartbeats, or warn that a token expires soon. [pure]"""
 
 from __future__ import annotations
 
@@ -18,3 +18,9 @@ LOGIN_HEADER = "Depalma-Login"
 #: When the token expires, in seconds since the epoch. It is sent during the token's last `WARN_S`.
 EXPIRES_HEADER = "Depalma-Token-Expires"
 WARN_S = 14 * 86_400.0
+
+#: Asks for heartbeats if the response takes long. The value is the seconds for which the request may wait on purpose.
+HEARTBEAT_HEADER = "Depalma-Heartbeat"
+#: The type of the outer response (202) that a leader then begins. Its body is a line feed for each heartbeat, and then
+#: the real response as HTTP, from its status line on.
+LATE_TYPE = "application/vnd.depalma.late"

@@ -257,3 +257,14 @@ async def test_the_timer_stops_when_no_request_is_pending(follower: Bench, leade
     for _ in range(20):
         await follower.get("/v1/jobs")
     await wait_until(lambda: follower.app[API].forwarder._timer is None)
+
+
+@pytest.mark.parametrize("method", ["GET", "POST"])
+async def test_a_follower_asks_for_heartbeats_and_hangs_up_when_its_client_does(
+    follower: Bench, leader: Leader, wait_until: Any, method: str
+) -> None:
+    call = asyncio.create_task(follower.call(method, "/v1/jobs", 200, headers={"Depalma-Heartbeat": "0"}))
+    await wait_until(lambda: leader.bodies)
+    assert leader.requests[0].headers["Depalma-Heartbeat"] == "0"
+    call.cancel()
+    await wait_until(lambda: leader.requests[0].transport is None)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 
 import pytest
@@ -11,6 +12,7 @@ from depalma.client.http.transport import (
     AVOID_S,
     BACKOFF_S,
     BUSY_S,
+    RESTARTS,
     Endpoints,
     Exchange,
     Request,
@@ -255,3 +257,24 @@ def test_a_busy_leader_is_asked_again_beyond_the_deadline_but_not_for_ever() -> 
     with pytest.raises(NoLeader, match=r"had room for the request within 120 s .*about busy.*nothing was changed"):
         call.next(now)
     assert asked == {A}
+
+
+def test_the_time_that_a_lost_leader_has_worked_is_given_back_a_few_times() -> None:
+    call, now = exchange(Endpoints([f"http://m{number}:1" for number in range(RESTARTS + 1)]), deadline_s=10.0), 0.0
+    for _ in range(RESTARTS + 1):
+        step = attempt(call, now)
+        assert call.heartbeat(step, now + 60.0) >= ATTEMPT_S
+        now += 61.0
+        call.failed(step, TimeoutError(), now)
+    with pytest.raises(NoLeader):
+        call.next(now)
+
+
+@pytest.mark.parametrize(("code", "goes_on"), [("no_leader", True), ("outcome_unknown", True), ("no_majority", False)])
+def test_slow_failures_use_up_the_deadline_unless_the_leader_was_lost(code: str, goes_on: bool) -> None:
+    call = exchange(deadline_s=10.0)
+    step = attempt(call)
+    call.heartbeat(step, 60.0)
+    assert not call.answered(step, says(503, code), 60.0)
+    with contextlib.nullcontext() if goes_on else pytest.raises(NoLeader):
+        attempt(call, 60.0)

@@ -110,6 +110,6 @@ async def _prepared(api: Api, request: web.Request, jobs: list[Raw]) -> tuple[Jo
 ROUTES = (
     Route("POST", "/v1/graphs", Permission.SUBMIT, submit, Mode.WRITE,
           "Submit jobs that depend on each other, all or none", body=_GRAPH, returns=GraphCreated, status=201),
-    Route("POST", "/v1/graph-trials", Permission.SUBMIT, dry_run, Mode.WRITE,
+    Route("POST", "/v1/graph-trials", Permission.SUBMIT, dry_run, Mode.READ,
           "Predict which tasks of a graph would run, and which would be reused", body=_GRAPH, returns=GraphTrial),
 )  # fmt: skip

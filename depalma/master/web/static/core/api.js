@@ -7,6 +7,10 @@ import { useStore } from "./store.js";
 
 const PATIENCE_MS = 20_000;
 const RETRY_MS = 250;
+// See model/protocols/http_headers.py, and client/http/transport.py.
+const LATE_TYPE = "application/vnd.depalma.late";
+const HEARTBEATS_AFTER_S = 5;
+const RESTARTS = 3;
 
 function counted({ body }, onBytes) {
   let bytes = 0;
@@ -17,15 +21,48 @@ function counted({ body }, onBytes) {
   return new Response(body.pipeThrough(new TransformStream({ transform })));
 }
 
-/** Returns `{response, content}`, or null if no whole answer came. */
-async function attempt(path, options, onBytes) {
+const text = (bytes, from, length) => new TextDecoder("latin1").decode(bytes.subarray(from, from + length));
+
+/** Returns the parts of a chunked body. Throws if that is not whole. */
+function chunksOf(body) {
+  for (let at = 0, chunks = []; ; ) {
+    const [line] = /^\w+\r\n/.exec(text(body, at, 20));
+    const [from, size] = [at + line.length, parseInt(line, 16)];
+    if (!size) return chunks;
+    chunks.push(body.subarray(from, from + size));
+    at = from + size + 2;
+  }
+}
+
+/** Returns what `attempt` does, for the HTTP response that a working leader has sent after its heartbeats. */
+async function inner(bytes) {
+  const start = bytes.findIndex((byte) => byte !== 10);
+  const [head, code, fields] = /^HTTP\S+ (\d+).*\r\n([^]*?)\r\n\r\n/.exec(text(bytes, start, 65_536));
+  const headers = new Headers(fields.split("\r\n").map((line) => /^(.*?): (.*)$/.exec(line).slice(1)));
+  const body = bytes.subarray(start + head.length);
+  if (body.length < Number(headers.get("Content-Length"))) return null;
+  const content = await new Blob(headers.has("Transfer-Encoding") ? chunksOf(body) : [body]).arrayBuffer();
+  return { response: new Response(null, { status: Number(code), headers }), content };
+}
+
+/** Returns `{response, content}`, or null if no whole answer came. `onHeartbeat` is told that the leader works. */
+async function attempt(path, options, onBytes, onHeartbeat) {
   const origin = status.value.origin ?? location.origin;
   const stop = new AbortController();
   const moved = (changed) => changed.origin && changed.origin !== origin && stop.abort();
-  const timer = setTimeout(() => stop.abort(), 3 * PATIENCE_MS);
+  let timer = setTimeout(() => stop.abort(), 3 * PATIENCE_MS);
+  const waitOn = (bytes) => {
+    clearTimeout(timer);
+    timer = setTimeout(() => stop.abort(), 3 * PATIENCE_MS);
+    onBytes?.(bytes);
+    onHeartbeat();
+  };
   status.listeners.add(moved);
   try {
     const response = await fetch(origin + PREFIX + path, { ...options, cache: "no-store", signal: stop.signal });
+    if (response.status === 202 && response.headers.get("Content-Type") === LATE_TYPE) {
+      return await inner(new Uint8Array(await counted(response, waitOn).arrayBuffer()));
+    }
     clearTimeout(timer);
     return { response, content: await (onBytes ? counted(response, onBytes) : response).arrayBuffer() };
   } catch {
@@ -64,9 +101,13 @@ export async function request(method, path, body, token = session.value?.token, 
   const headers = token ? { Authorization: `Bearer ${token}` } : {};
   if (method !== "GET") headers["Idempotency-Key"] = keyOf(method, path, body);
   if (body) headers["Content-Type"] = "application/json";
-  const deadline = performance.now() + PATIENCE_MS;
-  for (;;) {
-    const answer = await attempt(path, { method, headers, body: body && JSON.stringify(body) }, onBytes);
+  headers["Depalma-Heartbeat"] = HEARTBEATS_AFTER_S;
+  let deadline = performance.now() + PATIENCE_MS;
+  for (let restarts = 0; ; ) {
+    let workedAt = 0;
+    const options = { method, headers, body: body && JSON.stringify(body) };
+    const answer = await attempt(path, options, onBytes, () => (workedAt = performance.now()));
+    if (workedAt && restarts++ < RESTARTS) deadline = workedAt + PATIENCE_MS; // to find the next leader
     if (answer?.response.ok) return answer;
     if ((answer && answer.response.status !== 503) || performance.now() > deadline) throw refusal(method, answer);
     await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
