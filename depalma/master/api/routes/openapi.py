@@ -85,7 +85,9 @@ def _parameters(route: Route) -> list[dict[str, Any]]:
         {"name": name, "in": "path", "required": True, "schema": text} for name in re.findall(r"\{(\w+)\}", route.path)
     ]
     query = [{"name": name, "in": "query", "required": False, "schema": text} for name in sorted(route.query)]
-    headers = [("Idempotency-Key", text), ("Depalma-Seen", {"type": "integer"})] if route.mode is Mode.WRITE else []
+    # A trial takes the same request as the submission that it tries.
+    takes_key = route.mode is Mode.WRITE or (route.mode is Mode.READ and route.body is not None)
+    headers = [("Idempotency-Key", text), ("Depalma-Seen", {"type": "integer"})] if takes_key else []
     key = [{"name": name, "in": "header", "required": False, "schema": schema} for name, schema in headers]
     return [*inside, *query, *key]
 
