@@ -142,7 +142,7 @@ class CliSession:
             return connections.carry(exchange)
         except NoLeader as error:
             first = error
-        left_s = self._left_s(started, first)
+        left_s = self._left_s(started + exchange.excused_s, first)
         if left_s <= 0:
             raise _with_advice(first)
         try:

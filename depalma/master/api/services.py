@@ -69,6 +69,9 @@ class Services(Protocol):
     async def compute[T](self, work: Steps[T]) -> T:
         """Runs sliced work while the state does not change, and returns its result. Heartbeats go on between slices."""
 
+    async def confirm_leadership(self) -> None:
+        """Returns once it is certain that this master led after the call began. Errors: NotLeader, OutcomeUnknown."""
+
     async def barrier(self) -> None:
         """Returns when the state here is at least as new as every write acknowledged before the call.
 

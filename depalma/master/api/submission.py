@@ -25,12 +25,12 @@ from depalma.model.data.digests import is_chunked
 from depalma.model.data.path_claims import claims_problem
 from depalma.model.software.function_names import check_module_names
 from depalma.model.submission.mail import checked_types, recipients_of
+from depalma.model.submission.map_rows import MAX_HEADINGS_CHARACTERS
 from depalma.model.submission.map_template import TemplateError
 from depalma.model.submission.typed_commands import template_of
 from depalma.upgrades.job_variables import retired_variable_problem, without_passed_on
 
 MAX_COLUMNS = 999_999
-MAX_HEADINGS_CHARACTERS = 131_072
 _MOST_CHARACTERS = 131_072
 _FIELDS = (
     "mail_type", "mail_user", "parent", "log_levels", "keep_state", "private_workers", "submit_directory", "host_cwd",

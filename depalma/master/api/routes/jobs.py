@@ -299,7 +299,7 @@ async def why_archived(api: Api, request: web.Request, job: Job) -> web.StreamRe
 ROUTES = (
     Route("POST", "/v1/jobs", Permission.SUBMIT, submit, Mode.WRITE, "Submit a job", body=_SPEC, returns=JobCreated,
           status=201),
-    Route("POST", "/v1/trials", Permission.SUBMIT, dry_run, Mode.WRITE, "Predict where and when a job would start",
+    Route("POST", "/v1/trials", Permission.SUBMIT, dry_run, Mode.READ, "Predict where and when a job would start",
           body=_SPEC, returns=TrialView),
     Route("POST", "/v1/directory-choices", Permission.SUBMIT, directory_for, Mode.WRITE,
           "Ask whether a job can run in its caller's directory", body=_SPEC, returns=DirectoryChoice),

@@ -400,6 +400,6 @@ def _dependencies(earlier: JobSpec, changes: dict[str, Any]) -> tuple[Dependency
 ROUTES = (
     Route("POST", "/v1/jobs/{job}/like", Permission.SUBMIT, submit, Mode.WRITE, "Submit a job again, with changes",
           body=_SIMILAR, query=PREVIEW_QUERY, returns=JobCreated, status=201),
-    Route("POST", "/v1/jobs/{job}/like/trial", Permission.SUBMIT, dry_run, Mode.WRITE,
+    Route("POST", "/v1/jobs/{job}/like/trial", Permission.SUBMIT, dry_run, Mode.READ,
           "Predict where and when such a job would start", body=_SIMILAR, returns=TrialView),
 )  # fmt: skip
