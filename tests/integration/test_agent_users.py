@@ -11,6 +11,7 @@ import runpy
 import signal
 import sys
 import tarfile
+import tempfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -59,7 +60,7 @@ class Host:
         self.kind, self.folder, self.leader = kind, directory, leader
         self.home, self.common = directory / "agent", directory / "common"
         run_as = "person" if kind == "accounts" else "agent"
-        self.agent = AgentProcess(self.home, [leader.url], run_as=run_as, shared_folders=["~/data"])
+        self.agent = AgentProcess(self.home, [leader.url], run_as=run_as, shared_folders=["~/data", str(self.common)])
         for name, text in HOME.items():
             (self.home / name).parent.mkdir(parents=True, exist_ok=True)
             (self.home / name).write_text(text)
@@ -167,6 +168,33 @@ async def test_a_logout_cannot_delete_the_shared_memory_of_a_task(host: Host) ->
     seen = await host.enter(ann, f"cat {file} 2>/dev/null; true", tty=False)
     assert seen == ("" if host.kind == "landlock" else "batch\n")
     await host.end(ann)
+
+
+@pytest.mark.parametrize("place", ["/tmp", "/var/tmp", "/dev/shm"])
+async def test_a_file_where_all_may_write_is_not_seen_by_a_colleague(host: Host, place: str) -> None:
+    if (host.kind, place) == ("landlock", "/dev/shm"):
+        return  # Pools of processes need it, and Landlock cannot make another.
+    with tempfile.TemporaryDirectory(dir=place) as study:
+        os.chmod(study, 0o777)
+        Path(study, "outside").write_text("secret-outside")
+        write = f"mkdir -p {study}; echo secret-cohort >{study}/cohort; chmod -R a+rwX {study}"
+        ann, _ = await host.sleeper("ann", write)
+        read = shell(f"cat {study}/cohort {study}/outside 2>/dev/null; true")
+        assert await host.output("bob", read) == ""
+        await host.run("bob", shell(f"rm -rf {study}"))
+        assert await host.output("ann", read) == ("" if host.kind == "landlock" else "secret-cohort\n")
+        assert os.listdir(study) == ["outside"]
+        await host.end(ann)
+
+
+async def test_temporary_files_are_on_the_disk_and_sockets_fit_there(host: Host) -> None:
+    """The path of a socket is short, and that of this agent's directory is not."""
+    program = (
+        "import multiprocessing.connection as c, tempfile; c.Listener(family='AF_UNIX').close();"
+        "open(tempfile.gettempdir() + '/spilled', 'w').close()"
+    )
+    await host.output("ann", JobSpec(kind="command", argv=(sys.executable, "-c", program)))
+    assert any(path.name == "spilled" for path in paths_below(host.agent.root / "people/ann"))
 
 
 async def test_no_secret_is_in_reach_of_commands_functions_and_exec_sessions(host: Host) -> None:

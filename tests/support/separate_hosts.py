@@ -43,6 +43,7 @@ class SeparateHosts(ChaosCluster):
 
     def __init__(self, network: Network, directory: Path, *, masters: int, hosts: int, **settings: Any) -> None:
         usual = {**CALM, "snapshot_every_entries": Settings().snapshot_every_entries}
+        usual["shared_folders"] = [str(directory / "shared")]
         super().__init__(network, directory, masters=masters, agents=hosts, settings=usual | settings, forks=True)
         #: the client's working directory, which no host sees
         self.laptop = directory / "laptop"

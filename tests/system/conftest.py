@@ -47,10 +47,13 @@ def wait_until() -> Callable[..., Any]:
 
 
 @pytest.fixture(scope="session")
-def start_cluster(fork_server: DaemonForkServer) -> Callable[..., LocalCluster]:
-    """Is called like `LocalCluster`; all fork their daemons from one process."""
+def start_cluster(
+    fork_server: DaemonForkServer, tmp_path_factory: pytest.TempPathFactory
+) -> Callable[..., LocalCluster]:
+    """Is called like `LocalCluster`; all fork their daemons from one process, and sandboxes see `tmp_path`."""
 
     def start(**options: Any) -> LocalCluster:
+        options["settings"] = {"shared_folders": [str(tmp_path_factory.getbasetemp())], **options.get("settings", {})}
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr("depalma.deploy.local.cluster.DaemonForkServer", lambda _: fork_server)
             return LocalCluster(**options)

@@ -11,7 +11,7 @@ import os
 import stat
 import struct
 
-from depalma.agent.monitor.namespaces import HIDDEN, READ, call
+from depalma.agent.monitor.namespaces import FRESH, HIDDEN, READ, call
 
 _CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446  # the same on all architectures
 _ASK_VERSION, _PATH_BENEATH = 1, 1
@@ -33,13 +33,13 @@ def version() -> int:
 
 
 def restrict(view: dict[str, str]) -> None:
-    """Confines the calling process to a view (`namespaces.py`). Errors: OSError."""
+    """Confines the calling process to a view (`namespaces.py`), in which `FRESH` paths are hidden. Errors: OSError."""
     known = version()
     handled = _ALL | (_CONNECT if known >= _SOCKETS else 0)
     scopes = _SIGNALS if known >= _SCOPES else 0
     wanted = struct.pack("3Q", handled, 0, scopes)
     rules = call("syscall", _CREATE_RULESET, wanted, len(wanted), 0, about="Landlock")
-    rights = {path: {HIDDEN: 0, READ: _READING}.get(access, handled) for path, access in view.items()}
+    rights = {path: {HIDDEN: 0, FRESH: 0, READ: _READING}.get(access, handled) for path, access in view.items()}
     for path, allowed in {"/": handled, **rights}.items():
         _allow(rules, path, allowed, rights)
     call("syscall", _RESTRICT_SELF, rules, 0, about="Landlock")

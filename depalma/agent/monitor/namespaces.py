@@ -14,10 +14,12 @@ from collections.abc import Iterator
 
 #: What a path is in a view; the longest path that matches counts.
 HIDDEN = "hidden"
-FRESH = "fresh"  #: a new, empty directory in memory
+FRESH = "fresh"  #: a new, empty directory
 READ = "read"
 OWN = "own"  #: the agent's, and given to the user
 SHARED = "shared"  #: as it is outside
+#: In the environment of a user's monitor: where the `FRESH` directories of her sandbox are on the disk.
+FRESH_DIRECTORY = "DEPALMA_SANDBOX_FRESH"
 
 NEW_USERS, NEW_PROCESSES, _NEW_MOUNTS, _NEW_IPC = 0x10000000, 0x20000000, 0x20000, 0x8000000
 _READ_ONLY, _NO_SUID, _NO_DEVICES, _NO_EXEC, _REMOUNT, _BIND = 1, 2, 4, 8, 32, 0x1000
@@ -47,26 +49,30 @@ def map_ids(process: str, uids: tuple[int, int], gids: tuple[int, int]) -> None:
             file.write(text)
 
 
-def enter_view(view: dict[str, str], id_map: int = -1) -> None:
+def enter_view(view: dict[str, str], id_map: int = -1, fresh: str = "") -> None:
     """Changes what the calling process sees, which is the first one of a new process namespace. Errors: OSError.
 
     `id_map`: a user namespace, by which the files below `OWN` and `READ` paths appear as another account's.
+    `fresh`: a new directory that holds the `FRESH` ones. Without it, and below /dev, they are in memory.
     """
     call("unshare", _NEW_MOUNTS | _NEW_IPC)
     _mount("", "/", "", _RECURSIVE | _SLAVE)  # what is mounted outside later (autofs) appears here, but not the reverse
     _mount("proc", "/proc", "proc", _NO_SUID | _NO_DEVICES | _NO_EXEC)
     _mount("devpts", "/dev/pts", "devpts", _NO_SUID | _NO_EXEC, "newinstance,ptmxmode=666,mode=600")
     # The paths to show are opened first, because the mounts below may cover them.
-    sources = {}
-    for path in (path for path, access in view.items() if access not in (HIDDEN, FRESH)):
-        with _unless_removed(path, view):
-            sources[path] = os.open(path, os.O_PATH)
+    sources = {path: os.open(path, os.O_PATH) for path, access in view.items() if access not in (HIDDEN, FRESH)}
     covers = []
     umask = os.umask(0o022)
+    for path, access in view.items():
+        if access == FRESH and fresh and not path.startswith("/dev/"):
+            os.makedirs(fresh + path, exist_ok=True)
+            # The mount points are made now, since an idmapped mount lets only the user make files.
+            for below in (other for other in view if other.startswith(f"{path}/")):
+                _make_mount_point(fresh + below, is_directory=os.path.isdir(below))
+            sources[path] = os.open(fresh + path, os.O_PATH)
     for path, access in sorted(view.items()):
         if path in sources:
-            with _unless_removed(path, view):
-                show(sources[path], os.path.realpath(path), access, id_map)
+            show(sources[path], os.path.realpath(path), OWN if access == FRESH else access, id_map)
         elif access == FRESH:
             mount_memory(path)
         elif os.path.isdir(path):
@@ -79,14 +85,12 @@ def enter_view(view: dict[str, str], id_map: int = -1) -> None:
     os.umask(umask)
 
 
-@contextlib.contextmanager
-def _unless_removed(path: str, view: dict[str, str]) -> Iterator[None]:
-    """Lets a shared entry of a `FRESH` directory be gone. In /dev/shm, those of joblib come and go."""
-    try:
-        yield
-    except FileNotFoundError:
-        if view[path] != SHARED or view.get(os.path.dirname(path)) != FRESH:
-            raise
+def _make_mount_point(path: str, *, is_directory: bool) -> None:
+    if is_directory:
+        os.makedirs(path, exist_ok=True)
+    elif not os.path.exists(path):
+        os.makedirs(os.path.dirname(path), exist_ok=True)
+        os.mknod(path)
 
 
 def mount_memory(path: str) -> None:
@@ -152,11 +156,7 @@ def let_root_nest_namespaces() -> None:
 
 def show(source: int, path: str, access: str, id_map: int = -1) -> None:
     """Mounts an open file or directory at a path, which is made if necessary. Errors: OSError."""
-    if stat.S_ISDIR(os.fstat(source).st_mode):
-        os.makedirs(path, exist_ok=True)
-    elif not os.path.exists(path):
-        os.makedirs(os.path.dirname(path), exist_ok=True)
-        os.mknod(path)
+    _make_mount_point(path, is_directory=stat.S_ISDIR(os.fstat(source).st_mode))
     mapped = id_map >= 0 and access != SHARED
     if mapped:
         try:

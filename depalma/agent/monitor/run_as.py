@@ -88,7 +88,7 @@ def _run(user: str, request: str) -> int:
         os.initgroups(os.environ["SUDO_USER"], agent_gid)
         namespaces.call("setfsgid", agent_gid)
         namespaces.call("setfsuid", agent_uid)  # this drops root's permissions to files, and keeps that to mount
-        namespaces.enter_view(view, id_map)
+        namespaces.enter_view(view, id_map, environment.pop(namespaces.FRESH_DIRECTORY, ""))
         os.setgroups(groups)
         os.setresgid(gid, gid, gid)
         os.setresuid(uid, uid, uid)

@@ -7,12 +7,12 @@ agent as standard output. Paths are looked at here and not in the agent, because
 from __future__ import annotations
 
 import contextlib
-import glob
 import json
 import os
 import select
 import signal
 import sys
+import zlib
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -21,7 +21,7 @@ if __name__ == "__main__":  # started isolated (-I -S): the package is found abo
 
 from depalma.agent.monitor import landlock, lifeline, mounts, namespaces, process_tree, run_as, scratch_links
 from depalma.agent.monitor.cgroups import GROUPS
-from depalma.agent.monitor.namespaces import FRESH, HIDDEN, READ, SHARED
+from depalma.agent.monitor.namespaces import FRESH, FRESH_DIRECTORY, HIDDEN, READ, SHARED
 
 #: How sandboxes are made. The monitor finds that out once: a later failure is an error, and never a weaker sandbox.
 NAMESPACES, LANDLOCK, NONE, ACCOUNTS = "namespaces", "landlock", "none", "accounts"
@@ -29,10 +29,10 @@ METHOD = "DEPALMA_SANDBOX"
 #: In the environment of a user's monitor: her directory.
 DIRECTORY = "DEPALMA_SANDBOX_DIR"
 _MEMORY = "/dev/shm"
+#: Where every account may write. Tasks of one account could read each other's files there, whatever their modes.
+OPEN_TO_ALL = ("/tmp", "/var/tmp", "/var/crash", "/run/lock", _MEMORY, "/dev/mqueue")
 #: The path of a socket has at most 107 bytes, and `multiprocessing` adds 35 to TMPDIR.
 _LONGEST_TMPDIR = 70
-#: Sockets in /tmp by which a process makes a login session run commands or use its keys.
-_SESSIONS = ("/tmp/ssh-*", "/tmp/tmux-*", "/tmp/krb5cc_*", "/run/screen/S-*")
 #: In requests: hidden, and perhaps on a file server that does not answer.
 HIDDEN_AFAR = "hidden afar"
 _ANSWER_S = 3.0
@@ -109,10 +109,10 @@ def _unshare() -> None:
 
 def view_of(paths: list[tuple[str, str]], method: str) -> dict[str, str]:
     """Returns the view for the paths of a request, as far as they exist and make a difference."""
-    patterns = _SESSIONS if method == NAMESPACES else ()  # Landlock would forbid new files in /tmp for them
-    sessions = [(path, HIDDEN) for pattern in patterns for path in glob.glob(pattern) if _is_ours(path)]
-    paths = [(path, access) for path, access in (*sessions, *paths) if os.path.exists(path)]
+    paths = [(path, access) for path, access in paths if os.path.exists(path)]
     view = {real: access for path, access in paths if (real := os.path.realpath(path)) != "/"}
+    if method == LANDLOCK:  # It can only take a directory away, and no pool of processes works without /dev/shm.
+        view = {path: access for path, access in view.items() if access != FRESH or not path.startswith("/dev/")}
     for path in sorted(view):
         is_safe = not _is_ours(path) and not os.access(path, os.W_OK)
         if view[path] == READ and (_around(path, view) == READ or (_around(path, view) == SHARED and is_safe)):
@@ -125,18 +125,13 @@ def view_of(paths: list[tuple[str, str]], method: str) -> dict[str, str]:
                 continue
             if method == ACCOUNTS and access != HIDDEN and not os.stat(directory).st_mode & 0o001:
                 view[directory] = HIDDEN  # the user could not pass through it
-            elif method == NAMESPACES and directory not in ("/dev", _MEMORY) and _can_rename(directory):
+            elif method == NAMESPACES and directory != "/dev" and _can_rename(directory):
                 view[directory] = SHARED  # a mount point cannot be renamed, which would hide it from the next sandbox
-    if method in (NAMESPACES, ACCOUNTS) and os.path.isdir(_MEMORY) and _MEMORY not in view:
-        # Programs share memory by files there, which logind deletes from the host's at their account's last logout.
-        # Directories are what somebody has put there for tasks to read.
-        directories = [entry.path for entry in os.scandir(_MEMORY) if entry.is_dir(follow_symlinks=False)]
-        view = {_MEMORY: FRESH, **dict.fromkeys(directories, SHARED), **view}
     return {**_behind_hidden_links(paths, view), **view}
 
 
 def _behind_hidden_links(paths: list[tuple[str, str]], view: dict[str, str]) -> dict[str, str]:
-    """Returns the visible paths that lead through a link in a hidden directory. Each needs a mount of its own."""
+    """Returns the visible paths that lead through a link in a covered directory. Each needs a mount of its own."""
     found = {}
     for path, access in paths:
         real = os.path.realpath(path)
@@ -144,7 +139,7 @@ def _behind_hidden_links(paths: list[tuple[str, str]], view: dict[str, str]) -> 
             continue
         for link in filter(os.path.islink, (*_above(path), path)):
             place = os.path.join(os.path.realpath(os.path.dirname(link)), os.path.basename(link))
-            if _around(place, view) == HIDDEN:
+            if _around(place, view) in (HIDDEN, FRESH):
                 found[place + path[len(link) :]] = access
                 break
     return found
@@ -176,10 +171,21 @@ def _has_scratch_links(method: str, view: dict[str, str]) -> bool:
     return method == NAMESPACES and view.get(_MEMORY) == FRESH and scratch_links.TOP not in view
 
 
-def _confine(method: str, view: dict[str, str]) -> None:
+def _short_path_to(directory: str) -> str:
+    """Returns a link in the host's /tmp to a directory, which Landlock lets tasks follow; else the directory."""
+    link = f"/tmp/depalma-{zlib.crc32(os.fsencode(directory)):08x}"
+    with contextlib.suppress(OSError):
+        if not os.path.lexists(link):
+            os.symlink(directory, link)
+        if os.lstat(link).st_uid == os.getuid() and os.readlink(link) == directory:
+            return link
+    return directory
+
+
+def _confine(method: str, view: dict[str, str], fresh: str) -> None:
     """Restricts the calling process to the sandbox's `view` of the file system, by namespaces or by Landlock."""
     if method == NAMESPACES:
-        namespaces.enter_view(view)
+        namespaces.enter_view(view, fresh=fresh)
         namespaces.let_root_nest_namespaces()  # A task enters its image that way.
         if _has_scratch_links(method, view):
             os.makedirs(scratch_links.DIRECTORY)
@@ -195,7 +201,7 @@ def _run(request: SandboxRequest) -> int:
     paths = [(_answering(path), HIDDEN) if access == HIDDEN_AFAR else (path, access) for path, access in request.paths]
     view, environment = view_of(paths, method), request.environment
     if method == ACCOUNTS:
-        del environment["TMPDIR"]  # the usual permissions keep her files in /tmp apart
+        del environment["TMPDIR"]  # her /tmp is her own
         words = ["sudo", "-n", run_as.PROGRAM, request.user, json.dumps([view, request.argv, environment])]
         try:
             os.execvp(words[0], words)
@@ -204,12 +210,13 @@ def _run(request: SandboxRequest) -> int:
     environment[GROUPS] = os.environ[GROUPS]
     if _has_scratch_links(method, view):
         environment[scratch_links.HAS_LINKS] = "1"
+    if len(environment["TMPDIR"]) > _LONGEST_TMPDIR and view.get("/tmp") == FRESH and method != NONE:
+        environment["TMPDIR"] = "/tmp" if method == NAMESPACES else _short_path_to(environment["TMPDIR"])
+    fresh = environment.pop(FRESH_DIRECTORY)
     if method == NAMESPACES:
-        if len(environment["TMPDIR"]) > _LONGEST_TMPDIR and view.get(_MEMORY) == FRESH:
-            environment["TMPDIR"] = _MEMORY
         _unshare()
     process_tree.become_subreaper()
-    code = lifeline.run(lambda: _confine(method, view), request.argv, environment)
+    code = lifeline.run(lambda: _confine(method, view, fresh), request.argv, environment)
     process_tree.kill_descendants()
     return code
 

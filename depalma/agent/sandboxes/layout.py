@@ -8,6 +8,7 @@ import json
 import os
 import pwd
 import re
+import secrets
 import sys
 from pathlib import Path
 from typing import Protocol
@@ -18,7 +19,7 @@ from depalma.agent.environments.directory import EnvironmentDirectory, runtime_d
 from depalma.agent.environments.pythons import uv_pythons
 from depalma.agent.monitor import sandbox
 from depalma.agent.monitor.messages import SpawnRequest
-from depalma.agent.monitor.namespaces import HIDDEN, OWN, READ, SHARED
+from depalma.agent.monitor.namespaces import FRESH, FRESH_DIRECTORY, HIDDEN, OWN, READ, SHARED
 from depalma.agent.monitor.process_tree import read
 from depalma.agent.monitor.spawner import SANDBOX
 from depalma.agent.monitor_link import MONITOR_PROGRAM
@@ -75,6 +76,7 @@ class Sandboxes:
         paths: list[tuple[Path | str, str]] = [
             *((path, READ) for path in (*_software(), str(self._file))),
             *((path, HIDDEN) for path in _homes()),
+            *((path, FRESH) for path in sandbox.OPEN_TO_ALL),
             *((path, SHARED) for path in settings.shared_folders),
             *((path, HIDDEN) for path in self._secrets()),
             *([(settings.backup_dir, sandbox.HIDDEN_AFAR)] if settings.backup_dir else []),
@@ -87,6 +89,8 @@ class Sandboxes:
         ]
         variables = {name: os.environ[name] for name in ("USER", "LOGNAME", "SHELL") if name in os.environ}
         variables |= {sandbox.DIRECTORY: f"{own}/work", "HOME": f"{own}/home", "TMPDIR": f"{own}/work/tmp"}
+        # Never that of an earlier sandbox, whose tasks may have put links in the place of mount points.
+        variables[FRESH_DIRECTORY] = f"{own}/fresh/{secrets.token_hex(4)}"
         python = [sys.executable, "-I", "-S"]
         wanted = sandbox.SandboxRequest(
             user,
@@ -110,7 +114,7 @@ class Sandboxes:
         config = self._config
         found: list[Path | str] = [self._root, secrets_folder(self._file, config), contexts_directory()]
         # /run/user is hidden as a whole, since the account's directory there appears only at a login.
-        found += ["~/.ssh", "~/.local/state/depalma", "/run/user"]
+        found += ["~/.ssh", "~/.local/state/depalma", "/run/user", "/run/screen"]
         found += [os.environ.get(name, "") for name in ("DEPALMA_TOKEN_FILE", "SSH_AUTH_SOCK", "XDG_RUNTIME_DIR")]
         found += [master.dir for master in config.masters] + [host.dir for host in config.hosts]
         if is_local_cluster(config):

@@ -4,6 +4,7 @@
 people/NAME/work/     like the agent's directory: spool/ scratch/ trash/ output/ staged/ blobs/; and tmp/
 people/NAME/given/    read-only for the user: blobs/ (hard links of those of their jobs), large arguments
 people/NAME/jobs/     hidden from the user: an empty file for each of their jobs here (`keep_left_output`)
+people/NAME/fresh/    what their sandbox shows as /tmp, /var/tmp and the like
 people/NAME/home/     HOME of their tasks; it stays
 ```
 
@@ -202,6 +203,7 @@ class UserDirectory(TaskDirectory):
             return False
         self._discard(str(self.given))
         self._discard(f"{self._own}/jobs")
+        self._discard(f"{self._own}/fresh")
         self._opened.close()
         return True
 
@@ -222,7 +224,7 @@ class TaskDirectories:
                     log.warning("the output of the running tasks of %s cannot be reached: %s", own.name, error)
                 continue
             keep_left_output(own, root / "output")
-            for part in ("work", "given", "jobs"):
+            for part in ("work", "given", "jobs", "fresh"):
                 remove_recursively(own / part)
 
     def keep_left_output(self) -> None:

@@ -5,8 +5,6 @@ from __future__ import annotations
 import io
 import os
 import random
-import subprocess
-import sys
 from pathlib import Path
 
 import msgspec
@@ -23,26 +21,6 @@ from depalma.model.machines.hosts import Isolation
 from tests.support.directories import output_members
 
 CLUSTER = "masters: [{id: m1, host: m1, dir: m1}]\n"
-#: Removes a directory of the view just before it is opened, or just before its mount point is made.
-ENTER_WHILE_REMOVED = """
-import os, sys
-from depalma.agent.monitor import namespaces, sandbox
-memory, moment = sys.argv[1:]
-if sandbox.best_method() != sandbox.NAMESPACES:
-    sys.exit(print("no namespaces"))
-outside = os.open(memory, os.O_RDONLY)
-def remove(event, arguments):
-    if event == moment and arguments[0] == f"{memory}/passing":
-        os.rmdir("passing/inner", dir_fd=outside)
-        os.rmdir("passing", dir_fd=outside)
-sandbox._unshare()
-if os.fork() == 0:
-    sys.addaudithook(remove)
-    namespaces.enter_view({memory: "fresh", f"{memory}/kept": "shared", f"{memory}/passing": "shared"})
-    print(os.listdir(f"{memory}/kept"))
-else:
-    os.wait()
-"""
 
 
 @pytest.mark.parametrize(
@@ -109,17 +87,6 @@ def test_a_view_pins_the_way_to_what_it_hides_and_keeps_links_to_software(tmp_pa
     below = {os.path.relpath(path, home): access for path, access in view.items() if path.startswith(str(home))}
     assert below == {".": HIDDEN, "python": READ, "python-3.13.1": READ}
     assert (view[str(tmp_path.parent)], "/" in view) == (SHARED, False)
-
-
-@pytest.mark.parametrize("moment", ["open", "os.mkdir"])
-def test_a_sandbox_starts_although_a_directory_in_memory_is_removed_meanwhile(tmp_path: Path, moment: str) -> None:
-    for name in ("kept", "passing"):
-        (tmp_path / name / "inner").mkdir(parents=True)
-    argv = [sys.executable, "-c", ENTER_WHILE_REMOVED, str(tmp_path), moment]
-    done = subprocess.run(argv, capture_output=True, text=True, timeout=60, check=False)
-    if done.stdout == "no namespaces\n":
-        pytest.skip("this kernel allows no sandboxes of namespaces")
-    assert (done.stdout, done.stderr, os.listdir(tmp_path)) == ("['inner']\n", "", ["kept"])
 
 
 def test_a_directory_that_becomes_a_link_while_outputs_are_packed_is_refused(tmp_path: Path) -> None:
