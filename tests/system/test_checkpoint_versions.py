@@ -109,6 +109,13 @@ def test_a_program_that_always_fails_after_resuming_comes_to_an_end(client):
     assert "goes back to its start" in job.tasks()[0].attempts[1].reason
 
 
+@pytest.mark.parametrize(("retries", "ends"), [(0, ["failed"]), (1, ["failed", "moved", "failed"])])
+def test_going_back_uses_a_retry_outside_a_scratch_directory(client, tmp_path, retries, ends):
+    line = 'cd "$DEPALMA_CHECKPOINT"; [ -e a ] && exit 1; echo >a; exit 85'
+    job = shell(client, line, checkpoint_exit_code=85, cwd=str(tmp_path), retries=retries).wait(60)
+    assert attempts(job) == ["moved", *ends]
+
+
 def test_an_heir_never_goes_back_and_its_failure_names_the_earlier_versions(client):
     source = shell(client, "echo good >ckpt/a; depalmactl checkpoint; echo bad >ckpt/a; echo 1 >log", outputs=["log"])
     heir = client.command(

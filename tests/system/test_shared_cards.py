@@ -47,13 +47,14 @@ def test_a_local_cluster_offers_a_card_once_and_hides_it_on_its_other_hosts(clie
     assert [gpu.host for gpu in client.gpus()] == ["h1"]
 
 
-@pytest.mark.parametrize("restartable", [True, False])
+@pytest.mark.parametrize("kind", ["in scratch", "once", "in a directory"])
 def test_a_task_that_fails_beside_a_greedy_one_is_told_so_and_loses_no_retry(
-    client, card_user, tmp_path, wait_until, restartable
+    client, card_user, tmp_path, wait_until, kind
 ):
     full = tmp_path / "full"
+    options = {"once": {"restartable": False}, "in a directory": {"cwd": str(tmp_path)}}.get(kind, {})
     wait = f"echo waiting; until [ -s {full} ] || [ $DEPALMA_ATTEMPT != 1 ]; do sleep 0.01; done"
-    modest = client.command(["sh", "-c", f"{wait}; exec {card_user} 1000 0 1"], gpus=0.5, restartable=restartable)
+    modest = client.command(["sh", "-c", f"{wait}; exec {card_user} 1000 0 1"], gpus=0.5, **options)
     wait_until(modest.logs)
     # It keeps its memory until the test lets it go, however soon its limit is noticed.
     script = f"trap '' TERM; {card_user} 0 0 > {full} & while [ -e {full} ]; do sleep 0.01; done; kill -9 $!"
@@ -64,7 +65,7 @@ def test_a_task_that_fails_beside_a_greedy_one_is_told_so_and_loses_no_retry(
     assert f"task {greedy.id}.0 took too much of the GPU: it used 4" in told
     full.unlink()
     assert greedy.wait(60).tasks()[0].error_code == "gpu_memory_limit"
-    assert modest.wait(60).state == ("succeeded" if restartable else "failed")
+    assert modest.wait(60).state == ("failed" if options else "succeeded")
 
 
 def test_a_task_that_fails_beside_a_modest_one_has_failed(client, card_user, wait_until):

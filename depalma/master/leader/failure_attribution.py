@@ -4,7 +4,7 @@ A broken host fails each task at once, and so is always free to take the next: i
 queue. But a broken job looks just the same until it has run elsewhere. So there are two stages. *Suspicion* comes from
 a streak of failures or a typical symptom; it only moves the task, and keeps that one job from the host. *Conviction*
 takes the host out of service, and needs proof: tasks that failed on it have succeeded on other hosts. For tasks that
-are not restartable, a long streak of failed jobs stands in for that. Counting failures alone would let one faulty job
+are not repeated, a long streak of failed jobs stands in for that. Counting failures alone would let one faulty job
 take out every host. Each suspicion that proves wrong doubles the failures that the next one needs. See "Bad hosts" in
 DESIGN.md.
 """
@@ -88,6 +88,8 @@ def cause_of(report: Report, stderr: str = "") -> Cause | None:
         return HANGING if kind == faults.HANGING else None
     if report.outcome != "failed" or (report.error_code not in ("", "host_mismatch") and kind != faults.LOST_OUTPUT):
         return None
+    if report.error_code == "host_mismatch":
+        return Cause("another version of Python", has_begun=False)
     has_begun = kind != faults.NOT_STARTED
     said = error[-_LAST_CHARACTERS:] + stderr[-_LAST_CHARACTERS:]
     for words, signs in _SYMPTOMS.items():
@@ -332,7 +334,7 @@ class FailureAttribution:
         return verdict
 
     def note_unprovable(self, job: Job, host: str, cause: Cause) -> None:
-        """Notes suspicion from a task that is not restartable, and so can never give proof by succeeding elsewhere.
+        """Notes suspicion from a task that is not repeated unasked, and so may never succeed elsewhere as proof.
 
         A long streak of failed jobs, during which another host had a success, counts as proof instead.
         """

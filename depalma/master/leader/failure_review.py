@@ -1,7 +1,8 @@
 """Reviews failed attempts before they are recorded, since a failure that a client has seen cannot be taken back.
 
-An attempt that seems to be its host's fault (failure_attribution.py) is rewritten so that it costs no retry, and its
-job is kept from that host for a while. Other tasks that fail at once get a back-off before they run again.
+An attempt that seems to be its host's fault (failure_attribution.py) is rewritten so that it costs no retry, unless
+its program has begun outside a scratch directory. Either way, its job is kept from that host for a while. Other tasks
+that fail at once get a back-off before they run again.
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ from depalma.model import AttemptRef, Report
 from depalma.model.api.quotes import NO_QUOTES, Quotes
 from depalma.model.attempts import faults
 from depalma.model.attempts.faults import Fault
+from depalma.model.data.submit_directory import may_repeat_unasked
 from depalma.model.machines.hosts import HostProblem
 
 #: Hosts that may be held at fault for one task: it may be the task that fills their disks.
@@ -118,7 +120,7 @@ class FailureReview:
             return (
                 replace(report, outcome="failed", error_code="bad_inputs") if session.faults[ref].is_final else report
             )
-        if report.fault == _NEIGHBOUR and job.spec.restartable:
+        if report.fault == _NEIGHBOUR and may_repeat_unasked(job.spec):
             self.not_counted_total += 1
             return _as_not_counted(report, "moved", f"not counted: {report.error.rpartition('\n')[2]}")
         if report.outcome != "returned":
@@ -297,7 +299,7 @@ class FailureReview:
         name, now = session.host, self._context.clock()
         if verdict == "host":
             self._keep_away(session, job, cause)
-            if cause.has_begun and not job.spec.restartable:
+            if cause.has_begun and not may_repeat_unasked(job.spec):
                 self.attribution.note_unprovable(job, name, cause)
             return f"its host may be at fault ({cause.words})"
         for host in self.attribution.clear_suspicion(job, report.task, name, now):
@@ -391,5 +393,6 @@ def _is_evidence(job: Job, report: Report, cause: Cause) -> bool:
 
 def _may_run_again(job: Job, cause: Cause, at_fault: set[str]) -> bool:
     """Returns whether a task may be repeated without using a retry: that is safe, and few hosts were blamed so far."""
-    is_harmless = job.spec.restartable or not (cause.has_begun or job.request.gang)
+    # The other members of a gang may have begun.
+    is_harmless = may_repeat_unasked(job.spec) or not (cause.has_begun or job.request.gang)
     return is_harmless and len(at_fault) <= MOST_HOSTS

@@ -45,6 +45,14 @@ def may_run_at_caller(spec: JobSpec) -> bool:
     return bool(directory.is_shared) and spec.image is None if spec.cwd else directory.is_shared is not False
 
 
+def may_repeat_unasked(spec: JobSpec) -> bool:
+    """Returns whether a program that has begun and failed may run again without using a retry.
+
+    Only a scratch directory is new for each attempt. In any other, the next one would add to what this one has written.
+    """
+    return spec.restartable and not spec.cwd and not may_run_at_caller(spec)
+
+
 def starts_beside_files(spec: JobSpec) -> bool:
     """Returns whether a job without a `cwd` starts where its own files are, and not where its image would have it."""
     offers_directory = spec.submit_directory is not None and not spec.cwd

@@ -41,6 +41,7 @@ from depalma.master.state.task_states import (
 from depalma.model import AttemptRef, Report
 from depalma.model.attempts import faults
 from depalma.model.data.checkpoints import with_checkpoint_problem
+from depalma.model.data.submit_directory import may_repeat_unasked
 from depalma.upgrades import checkpoint_failures
 from depalma.upgrades.task_sentences import upgrade_history
 
@@ -216,7 +217,9 @@ def _decide(state: ClusterState, job: Job, attempt: Attempt, report: Report) -> 
     # An outcome that this version does not know is a failure: the attempt is over in any case.
     code = OUTCOMES.get(outcome, FAILED)
     may_go_back = code == FAILED and not state.replays_before(7)  # Old rule: trying another version uses up retries.
-    if may_go_back and (back_to := checkpoints.way_back(job, attempt, report)) is not None:
+    back_to = checkpoints.way_back(job, attempt, report) if may_go_back else None
+    # Old rule: going back uses no retry outside a scratch directory either.
+    if back_to is not None and (may_repeat_unasked(job.spec) or state.replays_before(8)):
         return _Decision(FAILED, True, False, WORDS[FAILED], back_to)
     counts = code in (FAILED, TIMED_OUT)
     ended_with = 128 + report.signal if report.signal else report.exit_code  # as everywhere where a code is shown
@@ -224,7 +227,7 @@ def _decide(state: ClusterState, job: Job, attempt: Attempt, report: Report) -> 
     retry = counts and not is_final and _may_retry(job, report.task, code, ended_with)
     if retry and cancelled:
         code = CANCELLED
-    return _Decision(code, retry and not cancelled, counts, WORDS[code])
+    return _Decision(code, retry and not cancelled, counts, WORDS[code], back_to if retry else None)
 
 
 def _may_retry(job: Job, index: int, code: int, exit_code: int | None) -> bool:
