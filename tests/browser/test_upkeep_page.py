@@ -176,6 +176,18 @@ def test_a_rollback_names_whose_code_goes_and_takes_no_more(page_of: PageOf, lab
     expect(message(page)).to_have_text(f"Entry {newest + 1} restores the code of entry {first}.")
 
 
+def test_a_failed_command_shows_its_output_and_is_withdrawn(page_of: PageOf, lab: Lab) -> None:
+    with client_of(lab, "ada") as client:
+        failed = client.run_on_hosts(["sh", "-c", "echo no such $0; exit 7", "driver"]).index
+    page = page_of("ada", f"/code/{failed}")
+    expect(page.locator(".card", has_text="Where it failed")).to_contain_text("no such driver")
+    dialog = opened(button(page, "Withdraw"))
+    expect(losses(dialog)).to_contain_text(f"The command (entry {failed} of")
+    confirm(dialog)
+    expect(page.locator("main")).to_contain_text(f"Rollback to entry {failed - 1}")
+    expect(page.locator(".card", has_text="Who has it")).to_contain_text("Has it")
+
+
 def test_the_removal_of_a_user_or_a_data_set_says_what_goes_and_stays(page_of: PageOf, lab: Lab, tmp_path) -> None:
     lab.tokens["cleo"] = lab.call("POST", "/v1/users", {"name": "cleo"})["token"]
     with client_of(lab, "cleo") as client:

@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from depalma import Client, LocalCluster
+from depalma.client.transfers import code_log
 from depalma.common.files.archive import pack
 from depalma.model import HostView, TaskView
 from depalma.model.software.code_tree import CodeEntry, code_tree_at, tree_digest
@@ -261,6 +262,59 @@ def test_a_host_that_does_not_come_on(fresh_cluster: Fresh, wait_until: WaitUnti
         # It lags twice where its agent is slow to say why.
         assert [kind for kind, _ in groupby(kinds)] == ["code.lagging", "code.kicked", "code.caught_up"]
         assert {one["signature"] for one in client.get(f"/v1/code/{added.index}/hosts")["hosts"]} == {"valid"}
+
+
+@pytest.mark.long
+def test_a_rollback_withdraws_whatever_blocks_the_hosts(
+    fresh_cluster: Fresh, wait_until: WaitUntil, tmp_path: Path
+) -> None:
+    """A command that fails, one that hangs, requirements that cannot be installed, and an archive that is none."""
+    cluster = fresh_cluster(masters=1, agents=2, settings={"code_lag_s": 0.5, "code_kick_s": 1.0})
+    cluster.kill("h2", signal.SIGTERM)  # It comes when all is over.
+    package, ran, pid = Package(tmp_path), tmp_path / "ran", tmp_path / "pid"
+    package.change()
+    with cluster.client() as client:
+
+        def entry(index: int) -> dict[str, Any]:
+            return client.get(f"/v1/code/{index}")
+
+        def roll_back(index: int) -> None:
+            back = client.roll_back_code(index)
+            assert (back.acknowledged, back.missing) == (("h1",), ())
+            assert client.command(["true"]).wait(60).state == "succeeded"
+
+        wait_until(lambda: host(client, "h2").state in ("down", "lost"))
+        client.run_on_hosts(["sh", "-c", f"echo >>{ran}; exit 7"], timeout_s=0)
+        wait_until(lambda: entry(1)["failed"])
+        between = client.command(["true"])
+        wait_until(lambda: host(client, "h1").state, until="kicked".__eq__)
+        assert "stuck at entry 1" in " ".join(between.explain())
+        roll_back(0)
+        assert between.wait(60).state == "succeeded"
+        told = [entry(1)[key] for key in ("withdrawn_by", "acknowledged", "missing", "failed")]
+        assert told == [2, [], [], {"h1": 7}]
+
+        good = client.add_code(package.path).index
+        client.run_on_hosts(["sh", "-c", f"echo >>{ran}; echo $$ >{pid}; exec sleep 600"], limit_s=0, timeout_s=0)
+        hanging = int(wait_until(lambda: pid.exists() and pid.read_text()))
+        roll_back(good)
+        wait_until(lambda: not Path(f"/proc/{hanging}").exists())
+
+        (tmp_path / "needs.txt").write_text("click==1\nclick==2\n")
+        needy = client.add_code(package.path, requirements=tmp_path / "needs.txt", timeout_s=0).index
+        wait_until(lambda: "cannot be installed" in entry(needy)["lagging"].get("h1", ""))
+        roll_back(good)
+
+        broken = client._run(code_log.add("junk", "folder", b"no archive", b""))
+        between = client.command(["true"])
+        wait_until(lambda: entry(broken)["lagging"])
+        roll_back(good)
+        wait_until(lambda: "not a sound archive" in " ".join(between.explain()))
+        between.cancel()
+
+        cluster.restart("h2")
+        assert client.command(["sh", "-c", LOOK], on_host="h2").wait(60).logs().strip() == package.seen()
+        assert ran.read_text() == "\n\n"
 
 
 # ---------------------------------------------------------------- masters

@@ -41,7 +41,7 @@ def test_entries_of_every_kind(ctl: Ctl, value: Value, tmp_path: Path) -> None:
 
     back = ctl("code", "rollback", str(first))
     assert int(back.stdout) == first + 3
-    assert f"code index {first + 3}: pkg is on h1, h2" in back.stderr
+    assert f"code index {first + 3}: the rollback to {first} is on h1, h2" in back.stderr
     assert ctl("run", "--", "sh", "-c", "cat $DEPALMA_CODE_DIR/pkg/__init__.py").stdout == "VERSION = 1\n"
     assert ctl("run", "--", "sh", "-c", "ls $DEPALMA_CODE_DIR").stdout == "pkg\n"
     assert ["Kind", "rollback", "to", str(first)] in rows(ctl("code", "show", str(first + 3)).stdout)

@@ -1,7 +1,7 @@
 """Applies the code log on this host, in order.
 
 An entry is applied when its tree is complete, its environment is installed and, if it is a command, it has run. One
-that fails is reported with the reason and tried again; later entries wait for it.
+that fails is reported with the reason and tried again; later entries wait for it, until a rollback withdraws it.
 """
 
 from __future__ import annotations
@@ -19,7 +19,15 @@ from depalma.agent.code.code_directory import CodeDirectory
 from depalma.agent.code.environments import CommandFailed, Environments
 from depalma.agent.code.host_commands import Interrupted
 from depalma.errors import ArchiveError, DepalmaError
-from depalma.model.software.code_tree import ARCHIVE_KINDS, COMMAND, CodeEntry, code_tree_at, requirements_of
+from depalma.model.software.code_tree import (
+    ARCHIVE_KINDS,
+    COMMAND,
+    EMPTY,
+    CodeEntry,
+    code_tree_at,
+    requirements_of,
+    withdrawals,
+)
 
 log = logging.getLogger(__name__)
 
@@ -62,6 +70,8 @@ class CodeLogReplay:
         #: the host-wide command that has failed, until a user asks for a retry
         self._failed: CommandFailed | None = None
         self._one_by_one = False  #: set after a batch has failed, to find the entry that fails
+        #: the last entry that is being applied, and the scope that ends this work if the entry is withdrawn
+        self._at_work: tuple[int, asyncio.Timeout] | None = None
         self._resets = 0
         self._advanced = asyncio.Event()  #: set, and then replaced, whenever entries have been applied
 
@@ -76,12 +86,20 @@ class CodeLogReplay:
             self.environments.try_again()
         for entry in entries:
             if entry.index > self.directory.index:
+                self._one_by_one &= entry.index in self._coming  # A new entry may replace the one that fails.
                 self._coming[entry.index] = entry
             elif self.directory.entries[entry.index - 1] != entry:
                 return f"entry {entry.index} of the code log is another one here"
             else:
                 self._again.add(entry.index)
+        if self._at_work is not None and self._at_work[0] in self._withdrawn():
+            self._at_work[1].reschedule(0)
+            self._at_work = None
         return ""
+
+    def _withdrawn(self) -> dict[int, int]:
+        """Returns the queued entries that a rollback has withdrawn."""
+        return withdrawals(self._coming[index] for index in sorted(self._coming))
 
     async def apply(self) -> list[EntryApplied]:
         """Applies the next entries, as many as go together, and returns them; none if there are none.
@@ -91,6 +109,7 @@ class CodeLogReplay:
         """
         async with self._applying:
             again, self._again = self._again, set()
+            again -= withdrawals(self.directory.entries).keys() if again else set()  # They may have been skipped.
             known = sorted(index for index in again if index <= self.directory.index)[-_ACKNOWLEDGED_AT_ONCE:]
             if known:
                 digests = await self._digests(known[0], known[-1])
@@ -99,7 +118,7 @@ class CodeLogReplay:
                 try:
                     if reached := await self._apply(fresh):
                         return reached
-                    # The log was reset meanwhile: the entries that wait now are of another one.
+                    # The log was reset meanwhile, or the entry withdrawn: other entries are next now.
                 except (CommandFailed, Interrupted):
                     raise
                 except (DepalmaError, OSError, TimeoutError):
@@ -109,17 +128,21 @@ class CodeLogReplay:
             return []
 
     def _next(self) -> list[CodeEntry]:
-        """Returns the entries to apply next: one command, or all entries up to the next command."""
+        """Returns the entries to apply next: one command, or all entries up to the next command; none withdrawn."""
         have = self.directory.index
         for index in [index for index in self._coming if index <= have]:
             del self._coming[index]
         if not self._coming:
             self._one_by_one = False
             return []
-        fresh = [
-            self._coming[index] for index in itertools.takewhile(self._coming.__contains__, itertools.count(have + 1))
-        ]
+        indices, withdrawn = (
+            itertools.takewhile(self._coming.__contains__, itertools.count(have + 1)),
+            self._withdrawn(),
+        )
+        fresh = [self._coming[index] for index in indices if index not in withdrawn]
         if not fresh:
+            if all(entry.is_rollback or entry.index in withdrawn for entry in self._coming.values()):
+                return []  # The leader sends rollbacks ahead, and the entries before them follow.
             raise ValueError(f"the code log has a gap after {have}")
         if fresh[0].kind == COMMAND or self._one_by_one:
             return fresh[:1]
@@ -128,29 +151,33 @@ class CodeLogReplay:
     async def _apply(self, fresh: list[CodeEntry]) -> list[EntryApplied]:
         """Builds the tree after the `fresh` entries, runs a host-wide command, and appends them to this host's log.
 
-        Returns the entries to acknowledge, or nothing if the log was reset meanwhile.
+        The withdrawn entries among them are only appended. Returns the entries to acknowledge, or nothing if the log
+        was reset or the last entry withdrawn meanwhile.
         """
-        for entry in fresh:
+        resets, index = self._resets, fresh[-1].index
+        appended = [self._coming[each] for each in range(self.directory.index + 1, index + 1)]
+        for entry in appended:
             problem = _entry_problem(entry)
             if problem:
                 raise EntryFailed(entry.index, ArchiveError(problem))
-        resets, index = self._resets, fresh[-1].index
-        log_then = self.directory.entries + fresh
+        scope = asyncio.timeout(None)
         try:
-            await self._ready(log_then, index)
-        except Interrupted:
+            async with scope:
+                self._at_work = index, scope
+                await self._ready(self.directory.entries + appended, index)
+                code, output = await self._run(fresh[0]) if fresh[0].kind == COMMAND else (None, "")
+        except (CommandFailed, Interrupted):
             raise
         except (DepalmaError, OSError, TimeoutError) as error:
-            if len(fresh) == 1:
-                raise EntryFailed(index, error) from error
-            raise
-        code, output = None, ""
-        if fresh[0].kind == COMMAND:
-            code, output = await self._run(fresh[0])
+            if scope.expired():
+                return []
+            raise EntryFailed(index, error) from error
+        finally:
+            self._at_work = None
         async with self._lock:
             if self._resets != resets:
                 return []
-            await asyncio.get_running_loop().run_in_executor(None, self.directory.append, fresh)
+            await asyncio.get_running_loop().run_in_executor(None, self.directory.append, appended)
         self._advanced.set()
         self._advanced = asyncio.Event()
         latest = fresh[-_ACKNOWLEDGED_AT_ONCE:]
@@ -260,6 +287,8 @@ def _entry_problem(entry: CodeEntry) -> str:
     """
     if entry.rollback_of and not 0 < entry.rollback_of < entry.index:
         return f"it rolls back to {entry.rollback_of}, which is not before it"
+    if entry.kind == EMPTY:
+        return ""
     if entry.kind == COMMAND:
         return "" if entry.argv and entry.argv[0] else "a command without a word"
     for digest in filter(None, (entry.digest, entry.requirements)):

@@ -64,7 +64,11 @@ class ClusterMethods:
 
     @api_method
     def roll_back_code(self, index: int, *, timeout_s: float = 60.0) -> ApiCall[CodeVersion]:
-        """Appends an entry that restores all code as of an earlier index; waits as `add_code` does."""
+        """Appends an entry that restores all code as of an earlier index; waits as `add_code` does.
+
+        Index 0 is the start, without any code. The entries in between are withdrawn: hosts that have not applied them
+        skip them, and end such a command if it runs. `.acknowledged` names the hosts that have the rollback.
+        """
         appended = yield from code_routes.roll_back(index)
         return (yield from _acknowledged(appended, timeout_s))
 

@@ -85,7 +85,7 @@ class CodeNames:
         """Returns the owner of each module name in the code log, which is the user who added it first."""
         owners: dict[str, str] = {}
         for entry in state.code:
-            if entry.kind == COMMAND or entry.rollback_of:
+            if entry.kind == COMMAND or entry.is_rollback:
                 continue
             if entry.kind == "wheel" and entry.digest not in self._in_wheel:
                 try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 from msgspec.structs import replace
@@ -385,15 +385,20 @@ def _with_attachments(bare: Assignment, shared: Attached, own: Attached) -> Assi
     return replace(bare, user_code=code, attached=own.data + shared.data)
 
 
-def frames_of(entries: Iterable[CodeEntry]) -> Iterator[tuple[CodeEntry, ...]]:
-    """Yields the entries in as many frames as needed: a new agent gets the whole code log."""
+def frames_of(entries: Sequence[CodeEntry]) -> Iterator[tuple[CodeEntry, ...]]:
+    """Yields the entries in as many frames as needed: a new agent gets the whole code log.
+
+    An agent begins with the first frame. So each also has the later rollback that goes back furthest, lest the agent
+    run a command that is withdrawn.
+    """
+    rollbacks = sorted((entry for entry in entries if entry.is_rollback), key=lambda entry: entry.rollback_of)
     frame: list[CodeEntry] = []
     size_bytes = 0
     for entry in entries:
         frame.append(entry)
         size_bytes += len(msgspec.msgpack.encode(entry))
         if size_bytes > _FRAME_LIMIT_BYTES:
-            yield tuple(frame)
+            yield *frame, *[later for later in rollbacks if later.index > entry.index][:1]
             frame, size_bytes = [], 0
     if frame:
         yield tuple(frame)

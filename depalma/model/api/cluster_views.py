@@ -87,6 +87,7 @@ class CodeRow(Struct, frozen=True, kw_only=True):
     added_at: float
     added_by: str
     rollback_of: int
+    withdrawn_by: int  #: the rollback that has withdrawn it; 0 = none
     hosts: int  #: hosts that have the entry
     missing: int  #: live hosts that do not
     absent: int  #: the other hosts that do not

@@ -3,19 +3,24 @@
 Entry n of the code log puts one named thing (a module file, a directory, a wheel) in place; the tree at index n is the
 newest entry of each name up to n. A rollback makes the tree that of an earlier index again; a command changes no tree,
 every host runs it once, in its place. Masters, agents and clients compute the same digest from the same log.
+
+A rollback also withdraws the entries between that index and itself, for good: a host that has not applied them skips
+them. So no entry can hold up the hosts for ever.
 """
 
 from __future__ import annotations
 
 import hashlib
 import hmac
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from msgspec import Struct
 
 #: Kinds of code that an entry may install, and `command`, which is run instead.
 ARCHIVE_KINDS = ("module", "folder", "wheel")
 COMMAND = "command"
+#: The kind of a rollback to an index at which there was no code, such as 0.
+EMPTY = "empty"
 
 
 class CodeEntry(Struct, frozen=True, kw_only=True):
@@ -23,7 +28,7 @@ class CodeEntry(Struct, frozen=True, kw_only=True):
 
     index: int
     name: str
-    kind: str  #: `module` (one file), `folder`, `wheel`; or `command`
+    kind: str  #: `module` (one file), `folder`, `wheel`; or `command`, or `empty`
     digest: str  #: SHA-256 of the archive; for a command, its `command_digest`
     size_bytes: int
     added_at: float
@@ -40,6 +45,22 @@ class CodeEntry(Struct, frozen=True, kw_only=True):
         """The digest under which the archive is stored."""
         return self.chunked or self.digest
 
+    @property
+    def is_rollback(self) -> bool:
+        """Whether the entry restores the tree of index `rollback_of`, which may be 0."""
+        return bool(self.rollback_of) or self.kind == EMPTY
+
+
+def withdrawals(entries: Iterable[CodeEntry]) -> dict[int, int]:
+    """Returns the index of each withdrawn one of these ordered entries, with that of the rollback that withdrew it."""
+    withdrawn: dict[int, int] = {}
+    standing: list[int] = []
+    for entry in entries:
+        while entry.is_rollback and standing and standing[-1] > entry.rollback_of:
+            withdrawn[standing.pop()] = entry.index
+        standing.append(entry.index)
+    return withdrawn
+
 
 def code_tree_at(entries: Sequence[CodeEntry], index: int) -> dict[str, CodeEntry]:
     """Returns the entry of each name that is in force at `index`. `entries`: the log from 1 on."""
@@ -47,7 +68,7 @@ def code_tree_at(entries: Sequence[CodeEntry], index: int) -> dict[str, CodeEntr
     end = min(index, len(entries))
     while end > 0:
         # Only what follows the last rollback counts, on top of the tree that it went back to.
-        begin = next((n for n in range(end, 0, -1) if entries[n - 1].rollback_of), 0)
+        begin = next((n for n in range(end, 0, -1) if entries[n - 1].is_rollback), 0)
         spans.append((begin, end))
         end = entries[begin - 1].rollback_of if begin else 0
     tree: dict[str, CodeEntry] = {}
@@ -71,7 +92,7 @@ def tree_digests(entries: Sequence[CodeEntry], first: int, last: int) -> dict[in
     tree = code_tree_at(entries, first - 1)
     digests: dict[int, str] = {}
     for entry in entries[first - 1 : last]:
-        if entry.rollback_of:
+        if entry.is_rollback:
             tree = code_tree_at(entries, entry.index)
         elif entry.kind != COMMAND:
             tree[entry.name] = entry

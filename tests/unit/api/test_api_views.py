@@ -147,7 +147,7 @@ async def test_a_rollback_and_a_command_are_entries(bench: Bench) -> None:
     ]  # fmt: skip
     for path, bad, status, said in (
         ("rollback", {"index": 9}, 404, "there is no code index 9; the newest is 4"),
-        ("rollback", {"index": 0}, 400, "index: 0 given"),
+        ("rollback", {"index": -1}, 400, "index: -1 given"),
         ("run", {"argv": []}, 400, "argv: [] given; allowed: at least the program's name"),
         ("run", {"argv": ["x"], "timeout_s": -1}, 400, "timeout_s: -1"),
         ("retry", {"hosts": ["h9"]}, 404, "there is no host h9"),

@@ -50,7 +50,7 @@ class CodeMakers:
                 return c.AddCode(request, "pkg", "folder", "a" * 64, 10, "ann", now, rng.choice("ef") * 64)
             case "rollback":
                 index = rng.randint(0, state.code_index + 1)
-                return c.AddCode(request, "", "", "", 0, "ann", now, rollback_of=index)
+                return c.AddCode(request, "", "" if index else "empty", "", 0, "ann", now, rollback_of=index)
             case "command":
                 argv, limit_s = ("true",), rng.choice([0.0, 5.0, -1.0])
                 digest = command_digest(argv, 5.0)

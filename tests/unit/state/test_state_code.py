@@ -9,7 +9,7 @@ from depalma.master.state import hosts
 from depalma.master.state.queries import views
 from depalma.master.state.snapshot.new_cluster import blobs_of
 from depalma.model import Load
-from depalma.model.software.code_tree import code_tree_at, command_digest, requirements_of, tree_digest
+from depalma.model.software.code_tree import code_tree_at, command_digest, requirements_of, tree_digest, withdrawals
 
 A, B = "a" * 64, "b" * 64
 
@@ -198,10 +198,18 @@ def test_a_rollback_to_nowhere_is_refused(bench, index):
     assert bench.refused(back(bench, index)).code == "unknown_code"
 
 
-def test_a_rollback_to_before_all_code_is_refused(bench):
-    """A command puts nothing in place."""
+def test_a_rollback_to_before_all_code_empties_the_tree(bench):
+    """A command puts nothing in place, and the first entry may be the bad one."""
     bench.ok(run(bench, "true"))
-    assert bench.refused(back(bench, 1)).message.startswith("rollback_of: ")
+    add(bench)
+    assert bench.ok(back(bench, 1)) == 3
+    assert add(bench, "lib", B) == 4
+    assert bench.ok(c.AddCode("", "", "empty", "", 0, "ann", bench.tick())) == 5
+    assert bench.ok(back(bench, 5)) == 6
+    assert [list(code_tree_at(bench.state.code, index)) for index in range(2, 7)] == [["pkg"], [], ["lib"], [], []]
+    assert withdrawals(bench.state.code) == {1: 5, 2: 3, 3: 5, 4: 5}
+    assert set(blobs_of(bench.state)) == {A, B}
+    bench.check_snapshot()
 
 
 def test_requirements_belong_to_their_entry(bench):

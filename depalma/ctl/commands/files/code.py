@@ -22,6 +22,7 @@ from depalma.ctl.questions import YES, confirmed_if_lossy
 from depalma.ctl.render.output import Column, print_document, show_rows, show_value
 from depalma.ctl.render.text_format import ago, clean, listed, moment, size
 from depalma.ctl.session import CliSession
+from depalma.model.software.code_tree import EMPTY
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import CodeViewJson, HostAcknowledgementJson, HostCodeJson
@@ -33,7 +34,7 @@ _LOOK_S = 0.5
 _ENTRY_COLUMNS: Sequence[Column[CodeViewJson]] = (
     Column("INDEX", lambda row: row["index"], right=True),
     Column("NAME", lambda row: row["name"], cut=True),
-    Column("KIND", lambda row: f"rollback to {row['rollback_of']}" if row["rollback_of"] else row["kind"]),
+    Column("KIND", lambda row: _kind(row) + (", withdrawn" if row["withdrawn_by"] else "")),
     Column("SIZE", lambda row: size(row["size"]), right=True),
     Column("ADDED", lambda row: ago(row["added_at"])),
     Column("BY", lambda row: row["added_by"]),
@@ -73,6 +74,10 @@ def one_line(text: str) -> str:
     """Returns the last line of a text that is not blank, where an installer or a command usually names its error."""
     lines = text.strip().splitlines()
     return lines[-1] if lines else ""
+
+
+def _kind(view: CodeViewJson) -> str:
+    return f"rollback to {view['rollback_of']}" if view["rollback_of"] or view["kind"] == EMPTY else view["kind"]
 
 
 def _lacking(view: CodeViewJson) -> list[str]:
@@ -139,15 +144,20 @@ def code_add(ctx: click.Context, path: Path, name: str | None, requirements: Pat
 @code.command("rollback", examples=("depalmactl code rollback 3", "depalmactl code rollback 3 --wait 5m"))
 @_WAIT
 @YES
-@click.argument("index", type=Whole(1), metavar="INDEX")
+@click.argument("index", type=Whole(0), metavar="INDEX")
 @click.pass_obj
 def code_rollback(session: CliSession, index: int, wait_s: float, yes: bool) -> None:
-    """Restore all code as of an earlier index, as a new entry.
+    """Restore all code as of an earlier index, and withdraw the entries since.
 
-    Nothing is removed from the log: prints the new code index, whose tree is exactly that of INDEX. At a terminal, it
-    names the code that goes, and asks first.
+    Prints the new code index, whose tree is exactly that of INDEX; 0 is the start. Hosts skip a withdrawn entry that
+    they have not applied, and end its command if it runs. At a terminal, it names what goes, and asks first. Exits
+    with 1 if a host is still stuck after the wait.
     """
-    _added(session, confirmed_if_lossy(session, partial(code_routes.roll_back, index), "Roll back?", yes=yes), wait_s)
+    added = confirmed_if_lossy(session, partial(code_routes.roll_back, index), "Roll back?", yes=yes)
+    view = _added(session, added, wait_s)
+    if wait_s and (stuck := [host for host in view["missing"] if host in view["lagging"]]):
+        advice = "`depalmactl code status` shows the index to roll back to"
+        raise failures.Failure(f"the rollback has not reached {listed(stuck, limit=10)}; {advice}", code="lagging")
 
 
 @code.command(
@@ -174,13 +184,14 @@ def code_run(session: CliSession, command: tuple[str, ...], timeout_s: float, wa
     """Run a command once on every host, as an entry of the code log.
 
     Hosts run it in order with the other entries, also those that join later; entries after it wait for its end. A host
-    where it fails lags until `code retry`. A host that crashes while it runs it runs it again. Exits with 1 when it
-    failed on a host that was waited for.
+    where it fails lags until `code retry`, or until `code rollback` withdraws it. A host that crashes while it runs it
+    runs it again. Exits with 1 when it failed on a host that was waited for.
     """
     view = _added(session, session.run(code_routes.run(command, timeout_s)), wait_s)
     if view["failed"]:
         failed = listed([f"{host} (exit code {code})" for host, code in view["failed"].items()], limit=10)
-        raise failures.Failure(f"command {view['index']} failed on {failed}", code="command_failed")
+        advice = f"new jobs do not start there until `code retry` succeeds, or `code rollback {view['index'] - 1}`"
+        raise failures.Failure(f"command {view['index']} failed on {failed}; {advice}", code="command_failed")
 
 
 @code.command("retry", examples=("depalmactl code retry", "depalmactl code retry h2 h3"))
@@ -199,14 +210,18 @@ def _added(session: CliSession, index: int, wait_s: float) -> CodeViewJson:
     show_value(session, view, [], key="index")
     if not session.structured and session.output != "name":
         click.echo(str(index))
+    hosts = listed(view["acknowledged"], limit=10) or "no host"
+    if view["withdrawn_by"]:
+        raise failures.Failure(f"entry {index} was withdrawn by rollback {view['withdrawn_by']}", code="withdrawn")
     if view["missing"]:
         why = [f"{host} ({one_line(reason)})" for host, reason in view["lagging"].items() if host in view["missing"]]
         quiet = [host for host in view["missing"] if host not in view["lagging"]]
-        session.warn(f"code index {index} is in force; not there yet: {listed(why + quiet + _absent(view), limit=10)}")
+        lacking = listed(why + quiet + _absent(view), limit=10)
+        session.warn(f"code index {index} is in force; not there yet: {lacking}; it is on {hosts}")
     else:
-        hosts = listed(view["acknowledged"], limit=10) or "no host"
+        what = f"the {_kind(view)}" if _kind(view) != view["kind"] else view["name"]
         later = f"; not on {listed(_absent(view), limit=10)}" if view["absent"] else ""
-        session.narrate(f"code index {index}: {view['name']} is on {hosts}{later}")
+        session.narrate(f"code index {index}: {what} is on {hosts}{later}")
     return view
 
 
@@ -246,7 +261,8 @@ def code_show(session: CliSession, index: int) -> None:
     lines = [
         ("Index", view["index"]),
         ("Name", view["name"]),
-        ("Kind", f"rollback to {view['rollback_of']}" if view["rollback_of"] else view["kind"]),
+        ("Kind", _kind(view)),
+        ("Withdrawn by", view["withdrawn_by"]),
         ("Size", size(view["size"])),
         ("Digest", view["digest"]),
         ("Requirements", view["requirements"]),
@@ -256,7 +272,7 @@ def code_show(session: CliSession, index: int) -> None:
         ("Missing", listed(_lacking(view))),
         ("Lagging", "; ".join(f"{host}: {one_line(why)}" for host, why in view["lagging"].items())),
     ]
-    shown = [line for line in lines if line[1] or line[0] not in ("Requirements", "Command", "Lagging")]
+    shown = [line for line in lines if line[1] or line[0] not in ("Withdrawn by", "Requirements", "Command", "Lagging")]
     show_value(session, view, shown, key="index")
 
 

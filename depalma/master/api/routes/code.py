@@ -39,7 +39,15 @@ from depalma.master.state.queries.views import code_view
 from depalma.model import CodeView
 from depalma.model.api.previews import Preview
 from depalma.model.data.digests import is_chunked
-from depalma.model.software.code_tree import ARCHIVE_KINDS, COMMAND, CodeEntry, code_tree_at, command_digest
+from depalma.model.software.code_tree import (
+    ARCHIVE_KINDS,
+    COMMAND,
+    EMPTY,
+    CodeEntry,
+    code_tree_at,
+    command_digest,
+    withdrawals,
+)
 
 _ADD, _ROLLBACK, _RUN, _RETRY = (
     BodyDecoder(CodeToAdd),
@@ -90,12 +98,17 @@ async def _sha256_of(blobs: BlobService, digest: str) -> str:
 
 
 async def rollback(api: Api, request: web.Request) -> web.StreamResponse:
-    """Appends an entry to the code log that takes the code on all hosts back to what it was at an earlier entry."""
+    """Appends an entry to the code log that takes the code on all hosts back to what it was at an earlier entry.
+
+    Index 0 is the start, without any code. The entries in between are withdrawn: hosts that have not applied them skip
+    them, and end such a command if it runs. `GET /v1/code/{index}` says which hosts have the new entry.
+    """
     wanted: Rollback = await api.parsed(request, _ROLLBACK)
     _check_by(wanted.by)
-    if wanted.index < 1:
-        raise bad_field("index", wanted.index, "1 to the newest code index")
-    command = AddCode(idempotency_key(request), "", "", "", 0, wanted.by, now(), rollback_of=wanted.index)
+    if wanted.index < 0:
+        raise bad_field("index", wanted.index, "0 to the newest code index")
+    kind = "" if wanted.index else EMPTY
+    command = AddCode(idempotency_key(request), "", kind, "", 0, wanted.by, now(), rollback_of=wanted.index)
 
     async def preview() -> Preview:
         accepted(entry_to_restore(api.state, wanted.index))
@@ -118,8 +131,10 @@ def _preview_of_rollback(state: ClusterState, index: int) -> Preview:
             will.append(f"{name} ({_origin(then[name])}) comes back.")
         elif present[name].index != then[name].index:
             loses.append(f"{name} ({_origin(present[name])}) goes back to {_origin(then[name])}.")
-    commands = [entry.index for entry in state.code[index:] if entry.kind == COMMAND]
-    will_not = [f"Commands are not undone (in the entries: {', '.join(map(str, commands))})."] * bool(commands)
+    withdrawn = withdrawals(state.code)
+    commands = [entry for entry in state.code[index:] if entry.kind == COMMAND and entry.index not in withdrawn]
+    loses += [f"The command ({_origin(entry)}) is withdrawn: it ends, and no host runs it again." for entry in commands]
+    will_not = ["What commands have done is not undone."] * bool(commands)
     return Preview(will=will, loses=loses, will_not=will_not, digest=digest_of(will, loses))
 
 
@@ -159,7 +174,9 @@ async def retry(api: Api, request: web.Request) -> web.StreamResponse:
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
     """Lists the code log, oldest first."""
     state = api.state
-    return api.reply(request, CodeList([code_view(state, entry) for entry in state.code]))
+    withdrawn = withdrawals(state.code)
+    views = [code_view(state, entry, withdrawn.get(entry.index, 0)) for entry in state.code]
+    return api.reply(request, CodeList(views))
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
@@ -169,12 +186,17 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
     if query_choice(request, "until", ("acknowledged",)):
         # Acknowledgements are few, so checking again at each change of a host is cheap.
         await api.wait_until(lambda: _is_over(api, index), (CODE, HOSTS), query_wait_s(request))
-    return api.reply(request, code_view(api.state, _entry(api, index)))
+    return api.reply(request, _view(api, index))
+
+
+def _view(api: Api, index: int) -> CodeView:
+    """Returns the view of the entry at this code index. Errors: Problem unknown_code."""
+    return code_view(api.state, _entry(api, index), withdrawals(api.state.code[index - 1 :]).get(index, 0))
 
 
 def _is_over(api: Api, index: int) -> bool:
     """Returns whether every awaited host has applied the entry at this code index, or has failed at it."""
-    view = code_view(api.state, _entry(api, index))
+    view = _view(api, index)
     return set(view.missing) <= view.failed.keys()
 
 

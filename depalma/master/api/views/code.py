@@ -23,7 +23,7 @@ from depalma.master.api.views.parameters import PAGE_QUERY, page_of
 from depalma.master.blobs.service import UnknownBlob
 from depalma.master.state.queries.views import is_awaited
 from depalma.model.api.cluster_views import CodeDiff, CodePage, CodeRow, FileChange
-from depalma.model.software.code_tree import COMMAND, CodeEntry, code_tree_at
+from depalma.model.software.code_tree import COMMAND, CodeEntry, code_tree_at, withdrawals
 
 MAX_FILES = 200
 _MAX_FILE_BYTES = 256 * 1024
@@ -39,6 +39,7 @@ async def log(api: Api, request: web.Request) -> web.StreamResponse:
     page, hosts = page_of(request), api.state.hosts.values()
     of_all = sorted(host.code_index for host in hosts)
     of_awaited = sorted(host.code_index for host in hosts if is_awaited(host))
+    withdrawn = withdrawals(api.state.code)
     rows = [
         CodeRow(
             index=entry.index,
@@ -48,6 +49,7 @@ async def log(api: Api, request: web.Request) -> web.StreamResponse:
             added_at=entry.added_at,
             added_by=entry.added_by,
             rollback_of=entry.rollback_of,
+            withdrawn_by=withdrawn.get(entry.index, 0),
             hosts=len(of_all) - bisect_left(of_all, entry.index),
             missing=bisect_left(of_awaited, entry.index),
             absent=bisect_left(of_all, entry.index) - bisect_left(of_awaited, entry.index),

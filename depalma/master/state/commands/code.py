@@ -6,8 +6,8 @@ from depalma.master.state.commands.base import LogCommand
 
 
 class AddCode(LogCommand, frozen=True, tag="code.add"):
-    """Appends an entry of any kind (see `code_tree.CodeEntry`), or, with `rollback_of`, one that repeats an earlier
-    tree. Its blobs are on a majority of masters already. Answers Applied(code index)."""
+    """Appends an entry of any kind (see `code_tree.CodeEntry`), or, with `rollback_of` or the kind `empty`, one that
+    repeats an earlier tree. Its blobs are on a majority of masters already. Answers Applied(code index)."""
 
     request: str
     name: str

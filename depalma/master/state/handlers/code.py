@@ -17,7 +17,7 @@ from depalma.master.state.hosts import KEEP_ACKNOWLEDGEMENTS, KEEP_RUNS, CodeLag
 from depalma.master.state.job_tasks import MAX_ERROR
 from depalma.master.state.steps import Steps, batches
 from depalma.master.state.task_states import FAILED, QUEUED
-from depalma.model.software.code_tree import ARCHIVE_KINDS, COMMAND, CodeEntry, command_digest
+from depalma.model.software.code_tree import ARCHIVE_KINDS, COMMAND, EMPTY, CodeEntry, command_digest
 
 _MAX_WORDS_BYTES = 65_536
 _MAX_TIMEOUT_S = 7 * 86_400.0
@@ -31,7 +31,7 @@ def add_code(state: ClusterState, command: AddCode) -> Applied | LogCommandRejec
     known = state.dedup.find("add_code", command.request)
     if known:
         return Applied(known.value, state.version)
-    if command.rollback_of:
+    if command.rollback_of or command.kind == EMPTY:
         return _roll_back(state, command)
     wrong = _command_problem(command) if command.kind == COMMAND else _archive_problem(command)
     return wrong or _append(state, command)
@@ -79,18 +79,22 @@ def _roll_back(state: ClusterState, command: AddCode) -> Applied | LogCommandRej
 
 def entry_to_restore(state: ClusterState, index: int) -> CodeEntry | LogCommandRejected:
     """Returns the entry that a rollback to an index repeats, or the refusal."""
-    if not 1 <= index <= state.code_index:
+    if not 0 <= index <= state.code_index:
         return LogCommandRejected("unknown_code", f"there is no code index {index}; the newest is {state.code_index}")
     # A host-wide command changes no files, so it is the last entry up to the index that does.
     with_files = (entry for entry in reversed(state.code[:index]) if entry.kind != COMMAND)
-    return next(with_files, None) or bad_field("rollback_of", index, "an index at which there was code")
+    if found := next(with_files, None):
+        return found
+    if state.replays_before(8):  # Old rule: there is no way back to the empty tree.
+        return bad_field("rollback_of", index, "an index at which there was code")
+    return CodeEntry(index=index, name="", kind=EMPTY, digest="", size_bytes=0, added_at=0.0, added_by="")
 
 
 def _append(state: ClusterState, command: AddCode) -> Applied:
     """Appends a validated entry to the code log, unless the same content is in force under its name.
     Answers the index."""
     entry = None
-    if not command.rollback_of and command.kind != COMMAND:
+    if not command.rollback_of and command.kind in ARCHIVE_KINDS:
         entry = state.code_in_force().get(command.name)
     content = (command.digest, command.kind, command.requirements)
     if entry is None or (entry.digest, entry.kind, entry.requirements) != content:
@@ -110,7 +114,7 @@ def _append(state: ClusterState, command: AddCode) -> Applied:
         )
         state.code.append(entry)
         detail: Detail = {"code_index": entry.index, "name": entry.name, "digest": entry.digest, "by": entry.added_by}
-        if entry.rollback_of:
+        if entry.is_rollback:
             detail = {**detail, "rollback_of": entry.rollback_of}
         state.events.add("code.added", command.at, detail=detail)
         state.changes.code = True

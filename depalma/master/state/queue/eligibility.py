@@ -36,7 +36,7 @@ def misfit(request: ResourceRequest, host: Host, slots: float, *, any_software: 
     if host.state != "up":
         return f"{host.state}: {host.reason}" if host.reason else host.state
     if host.state == "up" and host.lag is not None and host.lag.kicked:
-        return "kicked out, as it is behind the code log"
+        return f"kicked out, as it is behind the code log{_stuck(host)}"
     if not host.takes_work:
         return f"{host.shown_state}: {host.shown_reason}"
     if host.is_outdated and not any_software:
@@ -44,10 +44,15 @@ def misfit(request: ResourceRequest, host: Host, slots: float, *, any_software: 
     if request.environment and not can_install(request, host):
         return "denies user namespaces, which images need (see: depalmactl doctor)"
     if host.code_index < request.code_index:
-        return f"has code index {host.code_index}, the job needs {request.code_index}"
+        return f"has code index {host.code_index}, the job needs {request.code_index}{_stuck(host)}"
     if slots < request.slots:
         return f"offers {counted(slots, 'CPU')}, a task needs {request.slots:g}"
     return host.lacks(request) if request.needs else ""
+
+
+def _stuck(host: Host) -> str:
+    """Returns a clause on the entry of the code log that a host does not get past; empty if it is not known to lag."""
+    return f"; it is stuck at entry {host.code_index + 1} (see: depalmactl code status)" if host.lag is not None else ""
 
 
 def can_install(request: ResourceRequest, host: Host) -> bool:

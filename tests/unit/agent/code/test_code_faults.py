@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.code.code_directory import CodeDirectory
@@ -14,6 +15,7 @@ from depalma.agent.code.environments import Environments
 from depalma.agent.code.log_replay import CodeLogReplay, EntryApplied, EntryFailed
 from depalma.agent.code.reconciler import pause_after
 from depalma.common.files.archive import pack
+from depalma.master.leader.task_messages import frames_of
 from depalma.model.software.code_tree import CodeEntry
 
 
@@ -89,6 +91,35 @@ async def test_entries_of_the_new_log_are_not_forgotten_behind_one_of_the_old(ho
 
     assert reached.index == 1
     assert (host.directory.root / "trees/1/m.py").read_text() == "new"
+
+
+async def test_a_rollback_ends_the_wait_for_an_archive_and_the_entry_is_not_acknowledged(host: Host) -> None:
+    first, hanging = host.entry(1, "a = 1"), host.entry(2, "a = 2", there=False)
+    host.sync.take((first,), again=False)
+    await host.sync.apply()
+    host.masters.asked.clear()
+    host.sync.take((hanging,), again=False)
+    applying = asyncio.create_task(host.sync.apply())
+    await host.masters.asked.wait()
+    back = replace(first, index=3, rollback_of=1)
+    host.sync.take((back,), again=False)
+
+    assert [each.index for each in await asyncio.wait_for(applying, 30.0)] == [3]
+    host.sync.take((hanging, back), again=False)  # as by a leader that has missed the acknowledgement
+    assert [each.index for each in await host.sync.apply()] == [3]
+
+
+async def test_a_withdrawn_command_is_not_begun_while_a_long_log_arrives(host: Host) -> None:
+    """This host cannot run commands, so it would fail at one."""
+    first = host.entry(1, "a = 1")
+    commands = [replace(first, index=index, kind="command", argv=("x" * 65_000,)) for index in range(2, 300)]
+    frames = list(frames_of([first, *commands, replace(first, index=300, rollback_of=1)]))
+    reached: list[EntryApplied] = []
+    for frame in frames:
+        host.sync.take(frame, again=False)
+        while more := await host.sync.apply():
+            reached += more
+    assert (len(frames) > 2, [each.index for each in reached]) == (True, [1, 300])
 
 
 async def test_an_entry_that_goes_back_to_itself_is_refused(host: Host) -> None:

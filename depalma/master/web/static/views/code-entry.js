@@ -4,7 +4,7 @@ import { useFetched } from "../core/api.js";
 import { count, size } from "../core/format.js";
 import { html, useState } from "../core/html.js";
 import { useView } from "../core/live.js";
-import { setQuery } from "../core/router.js";
+import { href, navigate, setQuery } from "../core/router.js";
 import { ctl, flags } from "../core/text.js";
 import { ActionButton } from "../parts/actions.js";
 import { Card, Empty, Facts, hostLink, loaded, momentLink, Page } from "../parts/layout.js";
@@ -19,7 +19,10 @@ const rollBack = (index) => ({
   verb: "Roll back",
   command: () => ctl("code", "rollback", index),
   request: () => ({ path: "/v1/code/rollback", body: { index } }),
-  outcome: (added) => ({ message: `Entry ${added.index} restores the code of entry ${index}.` }),
+  outcome(added) {
+    navigate(href(`/code/${added.index}`)); // That page shows which hosts have it.
+    return { message: `Entry ${added.index} restores the code of entry ${index}.` };
+  },
 });
 
 function FileChange({ file, first }) {
@@ -103,8 +106,35 @@ function Holders({ entry }) {
   `;
 }
 
+function Failures({ entry }) {
+  const view = useView(`/v1/code/${entry.index}/hosts`);
+  const show = ({ hosts }) =>
+    hosts
+      .filter(({ host }) => host in entry.failed)
+      .map(
+        ({ host, exit_code, output }, place) => html`
+          <details key=${host} open=${!place}>
+            <summary><b>${host}</b> · exit code ${exit_code}</summary>
+            <div class="output" role="group" aria-label="Output on ${host}" tabindex="0">
+              ${(output || "It has printed nothing.").split("\n").map((line) => html`<div>${line}</div>`)}
+            </div>
+          </details>
+        `,
+      );
+  return html`<${Card} title="Where it failed" command=${ctl("code", "hosts", entry.index)}>${loaded(view, show)}<//>`;
+}
+
+function Actions({ entry: { index, withdrawn_by, lagging } }) {
+  const blocks = !withdrawn_by && Object.keys(lagging).length > 0;
+  return html`
+    ${blocks && html`<${ActionButton} action=${rollBack(index - 1)}>Withdraw<//>`}
+    <${ActionButton} action=${rollBack(index)}>Roll back to this<//>
+  `;
+}
+
 const factsOf = (entry) => ({
-  Kind: entry.rollback_of ? `Rollback to entry ${entry.rollback_of}` : entry.kind,
+  Kind: entry.rollback_of || entry.kind === "empty" ? `Rollback to entry ${entry.rollback_of}` : entry.kind,
+  "Withdrawn by": entry.withdrawn_by > 0 && html`<a href=${href(`/code/${entry.withdrawn_by}`)}>Entry ${entry.withdrawn_by}</a>`,
   Command: entry.argv.length > 0 && html`<code>${entry.argv.join(" ")}</code>`,
   Added: momentLink(entry.added_at),
   By: entry.added_by,
@@ -121,16 +151,17 @@ export default function CodeEntry({ id, query, me }) {
         : html`<${Card} title="Changes"><${Empty}>A viewer may not read code.<//><//>`}
       <div class="stack">
         <${Card} title="Details"><${Facts} facts=${factsOf(entry)} /><//>
+        ${Object.keys(entry.failed).length > 0 && html`<${Failures} entry=${entry} />`}
         <${Holders} entry=${entry} />
       </div>
     </div>
   `;
   return html`
     <${Page}
-      title="Entry ${id}${view.data ? ` · ${view.data.name}` : ""}"
+      title="Entry ${id}${view.data?.name ? ` · ${view.data.name}` : ""}"
       above=${[["Installed code", "/code"]]}
       command=${ctl("code", "diff", id, flags({ from: query.from }))}
-      actions=${me.admin && view.data && html`<${ActionButton} action=${rollBack(Number(id))}>Roll back to this<//>`}
+      actions=${me.admin && view.data && html`<${Actions} entry=${view.data} />`}
     >
       ${loaded(view, show)}
     <//>

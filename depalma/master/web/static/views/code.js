@@ -8,6 +8,8 @@ import { Card, Command, loaded, Page, when } from "../parts/layout.js";
 import { Meter } from "../parts/state.js";
 import { offsetOf, Pager, Table } from "../parts/table.js";
 
+const kindOf = ({ kind, rollback_of }) => (rollback_of || kind === "empty" ? `back to ${rollback_of}` : kind);
+
 const COLUMNS = [
   {
     title: "Entry",
@@ -18,10 +20,11 @@ const COLUMNS = [
       </a>
     `,
   },
-  { title: "Kind", class: "muted", cell: (entry) => (entry.rollback_of ? `back to ${entry.rollback_of}` : entry.kind) },
+  { title: "Kind", class: "muted", cell: kindOf },
   {
     title: "Hosts that have it",
-    cell({ hosts, missing, absent }) {
+    cell({ hosts, missing, absent, withdrawn_by }) {
+      if (withdrawn_by) return html`<span class="muted">Withdrawn by entry ${withdrawn_by}</span>`;
       const all = hosts + missing + absent;
       return html`<${Meter} tone=${hosts < all ? "warn" : "good"} value=${hosts} of=${all}>${number(hosts)}/${number(all)}<//>`;
     },
