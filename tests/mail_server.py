@@ -22,6 +22,7 @@ class MailServer(socketserver.TCPServer):
         self.setting = f"{address[0]}:{self.server_address[1]}"  #: for `smtp` in the cluster file
         self.is_open = True
         self.tls: ssl.SSLContext | None = None  #: if set, STARTTLS is offered
+        self.begins_with_tls = False  #: as on port 465
         #: The next answers to a recipient's address, to `DATA` or to `STARTTLS`. When they are used up, it accepts.
         self.refusals: dict[str, list[str]] = {}
         self.mails: dict[str, EmailMessage] = {}  #: by Message-ID
@@ -36,6 +37,11 @@ class _Conversation(socketserver.StreamRequestHandler):
     def handle(self) -> None:
         self.recipients: list[str] = []
         answer = "220 hello" if self.server.is_open else "421 later"
+        if self.server.begins_with_tls:
+            try:
+                self._start_tls()
+            except OSError:  # The client has refused the certificate.
+                return
         while True:
             self.wfile.write(f"{answer}\r\n".encode())
             if answer.startswith("421"):

@@ -17,6 +17,7 @@ from depalma.master.leader import mail, webhook_requests
 from depalma.master.state.commands import CancelJobs
 from depalma.model.submission.mail import MAIL_WEBHOOK
 from tests.mail_server import MailServer, running_mail_server, tls_for
+from tests.support.authorities import home_made_authority
 from tests.support.one_master import COMMAND, eventually, running_master, submit
 
 ANN, BOB = "ann@lab.example", "bob@lab.example"
@@ -25,7 +26,7 @@ ANN, BOB = "ann@lab.example", "bob@lab.example"
 @pytest.fixture
 def ca(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> trustme.CA:
     """The CA that the master trusts."""
-    made = trustme.CA()
+    made = home_made_authority()
     made.cert_pem.write_to_path(tmp_path / "mail-ca.pem")
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "mail-ca.pem"))
     return made
@@ -82,6 +83,20 @@ async def test_mail_waits_until_the_tls_of_the_server_is_mended(
     assert not server.mails
 
     server.tls, server.refusals = good, {}
+    assert await sending == ""
+    assert (server.delivered_to, server.plain_mails) == ([ANN, BOB], 0)
+
+
+async def test_port_465_begins_with_tls_and_checks_the_certificate(
+    master: Master, server: MailServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(mail, "_TLS_PORT", server.server_address[1])  # Only root may listen on 465.
+    good, server.tls, server.begins_with_tls = server.tls, tls_for("127.0.0.1", trustme.CA()), True
+    sending = asyncio.create_task(send_mail(master))
+    await eventually(lambda: "certificate is not accepted" in master.state.webhooks.by_name[MAIL_WEBHOOK].error)
+    assert "smtp_tls" not in master.state.webhooks.by_name[MAIL_WEBHOOK].error
+
+    server.tls = good
     assert await sending == ""
     assert (server.delivered_to, server.plain_mails) == ([ANN, BOB], 0)
 

@@ -7,17 +7,15 @@ import base64
 import contextlib
 import re
 import ssl
-from functools import partial
 from pathlib import Path
 
-import aiohttp
 import msgspec
 import pytest
-import trustme
 from aiohttp import web
 
-from depalma.master.leader import webhook_requests
+from depalma.master.leader import webhook_delivery, webhook_requests
 from tests.integration.test_leader_webhooks import add, of, receiving
+from tests.support.authorities import home_made_authority
 from tests.support.one_master import COMMAND, eventually, free_port, running_master, submit
 
 
@@ -44,10 +42,11 @@ async def test_chat_services_get_a_message_in_which_names_stay_text(tmp_path: Pa
 async def test_https_goes_through_the_proxy_whose_password_stays_secret(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ca, serving, asking = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.create_default_context()
+    ca, serving = home_made_authority(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     ca.issue_cert("localhost").configure_cert(serving)
-    ca.configure_trust(asking)
-    monkeypatch.setattr(aiohttp, "TCPConnector", partial(aiohttp.TCPConnector, ssl=asking))
+    ca.cert_pem.write_to_path(tmp_path / "lab.crt")
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "lab.crt"))
+    monkeypatch.setattr(webhook_delivery, "_shared_tls_context", webhook_delivery.outside_context)
     monkeypatch.setattr(webhook_requests, "BACKOFF_S", (0.05, 0.05))
     seen: list[bytes] = []
 

@@ -15,13 +15,12 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 import trustme
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
 
 from depalma.client.project.credentials import Credentials, with_login
 from depalma.common.files import http_downloads
 from depalma.common.files.package_downloads import download
 from depalma.common.files.package_files import Unreachable, package_file
+from tests.support.authorities import home_made_authority
 
 CONTENTS = random.Random(1).randbytes(3000)
 WHOLE = 200, {}, CONTENTS
@@ -191,20 +190,6 @@ def test_the_password_of_a_proxy_may_be_unescaped_and_is_never_shown(fetch, monk
         monkeypatch.setenv("http_proxy", "http://ann:sesame@127.0.0.1:port")
         with pytest.raises(Unreachable, match=r"downloaded: HTTP_PROXY is not the URL of an HTTP proxy$"):
             fetch(url)
-
-
-def home_made_authority() -> trustme.CA:
-    """Returns an authority without a key usage, as `openssl req -x509` makes it."""
-    proper = trustme.CA()
-    model = x509.load_pem_x509_certificate(proper.cert_pem.bytes())
-    key = serialization.load_pem_private_key(proper.private_key_pem.bytes(), None)
-    builder = x509.CertificateBuilder().subject_name(model.subject).issuer_name(model.subject).serial_number(1)
-    builder = builder.not_valid_before(model.not_valid_before_utc).not_valid_after(model.not_valid_after_utc)
-    for extension in model.extensions:
-        if not isinstance(extension.value, x509.KeyUsage):
-            builder = builder.add_extension(extension.value, extension.critical)
-    certificate = builder.public_key(key.public_key()).sign(key, hashes.SHA256())
-    return trustme.CA.from_pem(certificate.public_bytes(serialization.Encoding.PEM), proper.private_key_pem.bytes())
 
 
 @pytest.mark.parametrize("kind", ["home-made", "intermediate"])

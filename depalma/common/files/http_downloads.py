@@ -24,6 +24,7 @@ import urllib3
 from urllib3.exceptions import HTTPError, InvalidHeader, ProtocolError, ProxyError, ReadTimeoutError
 from urllib3.util import Retry, Url, parse_url
 
+from depalma.common.files.outside_tls import outside_context
 from depalma.errors import DepalmaError
 
 Headers = Mapping[str, str]
@@ -254,11 +255,7 @@ def _parse_proxy(setting: str, variable: str) -> tuple[Url, Headers]:
 
 def _new_tls_context(authorities: Sequence[str] = ()) -> ssl.SSLContext:
     """Returns a TLS context that trusts the system's CAs and those in the files `authorities`."""
-    context = ssl.create_default_context()
-    # Every Python is to accept what Docker accepts. From 3.13 on, the default refuses an authority without a key
-    # usage, as `openssl req -x509` makes it. Before 3.13, it refuses a trusted authority that is not a root.
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context = outside_context()
     for path in authorities:
         try:
             context.load_verify_locations(path)

@@ -12,6 +12,7 @@ import ssl
 from pathlib import Path
 from typing import Any
 
+from depalma.common.files.outside_tls import outside_context
 from depalma.common.security.certificate_names import MASTER, is_cluster_ca, names_in, role_of
 
 log = logging.getLogger(__name__)
@@ -170,7 +171,7 @@ class Trust:
         context, pem = _loaded(self.authority, own, instead if outdated == fingerprint(self.authority) else "")
         if self._allow_proxy and not any(map(is_cluster_ca, context.get_ca_certs())):
             # No master has a certificate of these CAs, so the user means a proxy: ordinary https, by its host name.
-            context = ssl.create_default_context(cadata=pem)
+            context = outside_context(pem)
         return context, pem
 
 

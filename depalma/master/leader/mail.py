@@ -10,13 +10,14 @@ import smtplib
 import socket
 import ssl
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from email.message import EmailMessage
 from email.utils import formatdate
 from functools import partial
 from typing import NamedTuple
 
+from depalma.common.files.outside_tls import outside_context
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.master.leader.context import LeaderContext
 from depalma.master.leader.task_failures import with_failures
@@ -34,7 +35,8 @@ _LOOK_S = 1.0
 _ANSWER_S = 30.0
 #: A recipient whom the server defers holds up the mail of all others, but not for longer than this.
 _DEFERRAL_S = 1800.0
-_WITHOUT_TLS = "mend its TLS, or set smtp_tls: false to send plain text"
+#: On this port, a connection begins with TLS (RFC 8314).
+_TLS_PORT = 465
 
 
 class Refusal(NamedTuple):
@@ -194,10 +196,7 @@ def _hand_over(
     server: tuple[str, int], message: EmailMessage, recipients: list[str], *, uses_tls: bool
 ) -> dict[str, Refusal]:
     """Sends a mail by SMTP, and returns the refusal for each recipient who has not got it. Blocks."""
-    with contextlib.closing(smtplib.SMTP(*server, timeout=_ANSWER_S)) as smtp:
-        smtp.ehlo_or_helo_if_needed()
-        if uses_tls:
-            _start_tls(smtp)
+    with _connected(server, uses_tls=uses_tls) as smtp:
         try:
             refused = smtp.send_message(message, to_addrs=recipients)
         except smtplib.SMTPRecipientsRefused as error:
@@ -210,14 +209,32 @@ def _hand_over(
         return {recipient: Refusal(*answer) for recipient, answer in refused.items()}
 
 
-def _start_tls(smtp: smtplib.SMTP) -> None:
-    """Encrypts the connection, and checks the server's certificate. Errors: OSError, which names the remedy.
+@contextlib.contextmanager
+def _connected(server: tuple[str, int], *, uses_tls: bool) -> Iterator[smtplib.SMTP]:
+    """Yields a connection. Errors: OSError, which names the remedy if TLS has failed.
 
     Going on in plain text after a failure would let anybody on the path read the mail, by causing that failure.
     """
-    try:
-        smtp.starttls(context=ssl.create_default_context())
-    except ssl.SSLCertVerificationError as error:
-        raise OSError(f"its certificate is not accepted ({plain(error.verify_message, 60)}); {_WITHOUT_TLS}") from error
-    except OSError as error:
-        raise OSError(f"STARTTLS has failed ({plain(str(error), 70)}); {_WITHOUT_TLS}") from error
+    if server[1] == _TLS_PORT:
+        try:
+            secured = smtplib.SMTP_SSL(*server, timeout=_ANSWER_S, context=outside_context())
+        except ssl.SSLError as error:
+            raise OSError(f"{_tls_failure(error)}; mend its TLS, or name another port") from error
+        with contextlib.closing(secured):
+            yield secured
+        return
+    with contextlib.closing(smtplib.SMTP(*server, timeout=_ANSWER_S)) as smtp:
+        smtp.ehlo_or_helo_if_needed()
+        if uses_tls:
+            try:
+                smtp.starttls(context=outside_context())
+            except OSError as error:
+                remedy = "mend its TLS, or set smtp_tls: false to send plain text"
+                raise OSError(f"{_tls_failure(error)}; {remedy}") from error
+        yield smtp
+
+
+def _tls_failure(error: OSError) -> str:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"its certificate is not accepted ({plain(error.verify_message, 60)})"
+    return f"TLS has failed ({plain(str(error), 70)})"

@@ -16,12 +16,14 @@ import threading
 import urllib.request
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
+from functools import cache
 from typing import Any
 
 import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
+from depalma.common.files.outside_tls import outside_context
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.master.leader.context import LeaderContext
 from depalma.master.leader.task_failures import with_failures
@@ -263,10 +265,16 @@ def _explained(error: Exception) -> str:
     return plain(without_paths(f"{type(error).__name__}: {error}"))
 
 
+# Loading the system's authorities is slow, and their copy is large.
+_shared_tls_context = cache(outside_context)
+
+
 def _client() -> aiohttp.ClientSession:
     """Returns an HTTP client for one target, so that a target that hangs delays no other."""
     # A receiver may close a connection that was idle for long just when it is used, which would count as a failure.
-    connector = aiohttp.TCPConnector(limit=1, resolver=DnsResolver(), use_dns_cache=False, keepalive_timeout=KEEP_S)
+    connector = aiohttp.TCPConnector(
+        ssl=_shared_tls_context(), limit=1, resolver=DnsResolver(), use_dns_cache=False, keepalive_timeout=KEEP_S
+    )
     return aiohttp.ClientSession(
         connector=connector,
         cookie_jar=aiohttp.DummyCookieJar(),
