@@ -304,7 +304,7 @@ async def test_a_cluster_that_began_empty_and_has_done_more_keeps_and_names_the_
     newest, former = choose(place, "", pytest.fail), choose(made[0], "", pytest.fail)
     assert newest.path == made[-1]
     assert newest.alternative.endswith(f"from before that instead, give {made[0]}")
-    assert former.newest_version == newest.newest_version, "whichever is restored last has to outrank the other"
+    assert former.above == newest.above, "whichever is restored last has to outrank the other"
 
 
 async def test_a_defect_in_saving_is_told_and_stops_no_master(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

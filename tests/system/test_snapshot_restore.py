@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import shutil
 import socket
 import subprocess
 import sys
@@ -73,3 +75,44 @@ def test_a_damaged_snapshot_is_refused_by_name(tmp_path: Path) -> None:
     )  # fmt: skip
     assert done.returncode == 1
     assert str(bad) in done.stderr
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_restores_reopen_nothing_and_use_no_number_twice(start_cluster, tmp_path: Path) -> None:
+    lab, saved = tmp_path / "lab", str(tmp_path / "saved.snap")
+    restore = ["snapshot", "restore", saved, "-f", str(lab / "cluster.yaml")]
+    with start_cluster(masters=1, agents=1, directory=lab) as cluster, cluster.client() as client:
+        client.command(["true"], hold=True, readers=["all"])
+        ctl("--masters", cluster.masters[0], "--token-file", cluster.token_file, "snapshot", "save", saved)
+
+    def new_job() -> int:
+        with start_cluster(masters=1, agents=1, directory=lab) as cluster, cluster.client() as client:
+            assert client.job(1).view().readers == ()
+            return client.command(["true"], hold=True).id
+
+    shutil.rmtree(lab / "m1")
+    (closed,) = json.loads(ctl(*restore, "-o", "json"))["closed"]
+    assert (closed["name"], closed["readers"]) == ("1", ["all"])
+    assert new_job() == 1_000_001
+
+    (lab / "secrets/restores.json").unlink()  # Only the state knows of the first restore.
+    ctl(*restore, "--force")
+    assert new_job() == 2_000_001
+
+    shutil.rmtree(lab / "m1")  # Only the record beside the secrets knows of the second.
+    ctl(*restore)
+    assert new_job() == 3_000_001
+
+    # Three masters that are prepared one by one, of which only m1 has a past.
+    ports = iter(free_ports(6))
+    masters = [
+        {"id": name, "host": "127.0.0.1", "port": next(ports), "raft_port": next(ports), "dir": str(lab / name)}
+        for name in ("m1", "m2", "m3")
+    ]
+    (lab / "cluster.yaml").write_text(json.dumps({"cluster": "lab", "masters": masters}))
+    with pytest.raises(AssertionError, match="Prepare every master with --above 3000001"):
+        ctl(*restore, "--force", "--id", "m1")
+    results = [ctl(*restore, "--force", "--id", one["id"], "--above", "3000001", "-o", "json") for one in masters]
+    assert {json.loads(result)["next_job"] for result in results} == {4_000_001}
+    assert len({file.read_bytes() for file in lab.glob("m?/raft/*.snap")}) == 1

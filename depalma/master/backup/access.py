@@ -1,16 +1,17 @@
 """Who may use the cluster. [pure]
 
 A change of access triggers a backup at once, and a restore applies the newest known access, so that it does not bring
-back a revoked token or host.
+back a revoked token or host. Jobs and data sets may have been closed at any moment, so a restore closes them all.
 """
 
 from __future__ import annotations
+
+from typing import Literal
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.master.state.cluster_state import ClusterState
-from depalma.master.state.handlers.readers import drop_reader
 from depalma.master.state.users import User, Users
 from depalma.model.machines.hosts import Revocations
 
@@ -22,6 +23,16 @@ class Access(Struct, frozen=True):
     hosts: tuple[str, ...] = ()
     masters: tuple[str, ...] = ()
     revocations: Revocations = Revocations()
+
+
+class Closed(Struct, frozen=True):
+    """Something that was open to other users in a saved state, and is not after the restore."""
+
+    kind: Literal["job", "schedule", "data set"]
+    name: str  #: of a job, its id
+    user: str
+    readers: tuple[str, ...]
+    share: tuple[str, ...] = ()
 
 
 def access_of(state: ClusterState) -> Access:
@@ -48,10 +59,6 @@ def impose(access: Access, state: ClusterState) -> None:
     No task may be running in the state.
     """
     if access.people != access_of(state).people:
-        same = {(user.name, user.created_at) for user in access.people}
-        for user in state.users.by_name.values():
-            if (user.name, user.created_at) not in same:  # Whoever has the name now is somebody else.
-                drop_reader(state, user.name)
         state.users = Users()
         for user in access.people:
             state.users.put(user)
@@ -65,3 +72,24 @@ def impose(access: Access, state: ClusterState) -> None:
         if host.name not in access.hosts or host.name in revoked_since:
             host.removing = host.removing or "it was removed after the backup was saved"
             state.remove_host(host, at)
+
+
+def close_all(state: ClusterState) -> tuple[Closed, ...]:
+    """Takes the readers and guests off every job, schedule and data set of a restored state, and returns them.
+
+    Archived jobs keep their readers, since nobody can have changed these.
+    """
+    closed = []
+    for job in state.jobs.values():
+        if (spec := job.spec).readers or spec.share:
+            closed.append(Closed("job", str(job.id), spec.user, spec.readers, spec.share))
+            job.change_spec({"readers": (), "share": ()})
+    for schedule in state.schedules.values():
+        if (spec := schedule.spec).readers or spec.share:
+            closed.append(Closed("schedule", schedule.name, spec.user, spec.readers, spec.share))
+            schedule.spec = replace(spec, readers=(), share=())
+    for name, data_set in state.data_sets.items():
+        if data_set.readers:
+            closed.append(Closed("data set", name, data_set.user, data_set.readers))
+            state.data_sets[name] = replace(data_set, readers=())
+    return tuple(closed)

@@ -39,7 +39,7 @@ class Choice:
     manifest: Manifest | None = None  #: None: a file of `snapshot save`
     files: dict[str, Path] = field(default_factory=dict)  #: by digest; damaged ones are left out
     secrets: dict[str, Path] = field(default_factory=dict)  #: by name; the newest that are known
-    newest_version: int = 0  #: of any backup in the copy
+    above: int = 0  #: new jobs begin above this id, which is at least the highest of any backup in the copy
     alternative: str = ""  #: tells the user of an earlier or later cluster that the copy has too
 
     @property
@@ -96,7 +96,8 @@ def choose(source: Path, cluster: str, warn: Tell) -> Choice:
     DepalmaError, OSError.
     """
     if not is_backup(source):
-        return Choice(source, source, access_of(load_whole(source).machine.state))
+        state = load_whole(source).machine.state
+        return Choice(source, source, access_of(state), above=state.next_job - 1)
     if source.is_dir():
         found = _of_cluster(backups_in(source, warn), cluster, source)
         named = found[0][1]
@@ -117,7 +118,7 @@ def choose(source: Path, cluster: str, warn: Tell) -> Choice:
         if (snapshot := sound(manifest.snapshot)) is None:
             warn(f"the snapshot of {path} is damaged or missing; it is passed over")
             continue
-        load_whole(snapshot)
+        last_job = load_whole(snapshot).machine.state.next_job - 1
         manifest = _completed(manifest, [each for _, each in known])
         if manifest.has_failed and (whole := next((path for path, each in known if not each.has_failed), None)):
             warn(f"{path} lacks data of a kept job; to restore the newest backup that does not, give {whole}")
@@ -125,8 +126,8 @@ def choose(source: Path, cluster: str, warn: Tell) -> Choice:
         if lost := len(manifest.sizes) - len(files):
             warn(f"{lost} of the {len(manifest.sizes)} files of {path} are damaged or missing")
         secrets = {name: file for name, digest in dict(_secrets(known)).items() if (file := sound(digest))}
-        access, newest_version = known[0][1].access, found[0][1].version
-        return Choice(path, snapshot, access, manifest, files, secrets, newest_version, _alternative(foreign, named))
+        access, above = known[0][1].access, max(last_job, *(each.last_job for _, each in found))
+        return Choice(path, snapshot, access, manifest, files, secrets, above, _alternative(foreign, named))
     raise Damaged(f"{source} holds no sound backup; take another copy. Nothing was changed")
 
 

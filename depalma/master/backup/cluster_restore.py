@@ -11,6 +11,7 @@ instead.
 
 from __future__ import annotations
 
+import dataclasses
 import socket
 import time
 
@@ -21,6 +22,7 @@ from depalma.errors import ConfigError, DepalmaError, Rejected
 from depalma.master.backup.choice import Choice, Tell
 from depalma.master.backup.master_directories import RestoreResult
 from depalma.master.backup.over_ssh import install_for, order_all
+from depalma.master.backup.used_numbers import note_restore, noted_restores
 
 
 def restore_cluster(deployment: Deployment, choice: Choice, tell: Tell, *, force: bool) -> RestoreResult:
@@ -32,6 +34,7 @@ def restore_cluster(deployment: Deployment, choice: Choice, tell: Tell, *, force
     former, ids = _former(choice, config), [master.id for master in config.masters]
     addresses = {(master.host, master.port) for master in config.masters}
     elsewhere = [master for master in former.masters if (master.host, master.port) not in addresses]
+    used = [choice.above, *noted_restores(deployment.secrets).values()]
     install_for(deployment, ids)
     if not force:
         _refuse_survivors(deployment, elsewhere)
@@ -42,9 +45,16 @@ def restore_cluster(deployment: Deployment, choice: Choice, tell: Tell, *, force
     safe_s = time.monotonic() + max(each.settings.lease_times.move_s for each in (config, former))
     tell(f"sending the backup to {', '.join(ids)}")
     try:
-        reports = order_all(deployment, "restore", ids, choice)
+        for report in order_all(deployment, "find last job", ids).values():
+            used.append(report.last_job)
+            for line in report.warnings:
+                tell(line)
+        reports = order_all(deployment, "restore", ids, dataclasses.replace(choice, above=max(used)))
     except (DepalmaError, OSError) as error:
         raise DepalmaError(f"{error}. Start no master; mend this, then restore again with --force") from error
+    done = reports[ids[0]].restored
+    assert done is not None
+    note_restore(deployment.secrets, ids, done.next_job, tell)
     for name, report in reports.items():
         for line in (*report.warnings, *([f"{name}: its state is kept in {report.moved_aside}"] * report.had_state)):
             tell(line)
@@ -64,8 +74,6 @@ def restore_cluster(deployment: Deployment, choice: Choice, tell: Tell, *, force
         tell(f"never start the former {_named(elsewhere)} again: a majority of them would be a second cluster")
     if len(elsewhere) == len(former.masters):
         tell("all addresses are new: users need a new context, hosts that joined by string a new `host invite`")
-    done = reports[ids[0]].restored
-    assert done is not None
     return done
 
 

@@ -9,6 +9,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from depalma.master.backup.access import Access
+from depalma.master.state.snapshot.new_cluster import JOBS_ROUND, NUMBERS_JUMP
 
 #: This many of the newest backups are kept, besides one for each day.
 KEEP_NEWEST = 3
@@ -59,6 +60,12 @@ class Manifest(Struct, frozen=True, kw_only=True):
     sizes: dict[Digest, int] = {}  #: of all these files, in bytes
     founded_at: float = 0.0  #: of the cluster; 0 if not known
     owners: tuple[Owner, ...] = ()  #: of the blobs that were not on the master
+    next_job: int = 0  #: of the state; 0 if not known
+
+    @property
+    def last_job(self) -> int:
+        """The highest job id that the state is known to have used. Its version shows the restores before it."""
+        return max(self.next_job - 1, self.version // NUMBERS_JUMP * JOBS_ROUND)
 
     @property
     def lacking_blobs(self) -> set[str]:

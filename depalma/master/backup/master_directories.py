@@ -22,6 +22,7 @@ from depalma.consensus.disk import FileDisk
 from depalma.consensus.identity import ReplicaIdentity
 from depalma.consensus.snapshot_format import Header
 from depalma.errors import DepalmaError
+from depalma.master.backup.access import Closed, close_all
 from depalma.master.backup.errors import DirectoryOccupied, converted_errors
 from depalma.master.backup.secrets_removal import NO_STATE_HASH
 from depalma.master.backup.snapshot_inspection import Loaded, load, owners_of
@@ -30,7 +31,7 @@ from depalma.master.blobs.backup import CHUNK_BYTES, BlobFile, BlobWriter, chunk
 from depalma.master.blobs.store import BlobStore, blob_path
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.machine import ClusterStateMachine
-from depalma.master.state.snapshot.new_cluster import NUMBERS_JUMP
+from depalma.master.state.snapshot.new_cluster import NUMBERS_JUMP, first_job_after
 from depalma.model.data.digests import BadBlob, is_chunked
 from depalma.model.data.manifests import Chunk, Manifest
 
@@ -57,6 +58,7 @@ class RestoreResult(Struct, frozen=True, kw_only=True):
     requeued: int  #: attempts that were running when the snapshot was taken
     next_job: int
     only_on_hosts: tuple[str, ...] = ()  #: the data sets and jobs with blobs that only hosts had, and were not restored
+    closed: tuple[Closed, ...] = ()
 
 
 class RecoverResult(Struct, frozen=True, kw_only=True):
@@ -77,7 +79,7 @@ class Additions(Struct, frozen=True):
     """What a backup has besides its snapshot."""
 
     blobs: dict[str, BlobFile] = {}
-    newest_version: int = 0  #: the highest version of the state in any backup, which may be from after other restores
+    above: int = 0  #: new jobs begin above this id
     amend: Callable[[ClusterState], None] | None = None  #: called when nothing runs in the state any more
     blobs_on_hosts: tuple[str, ...] = ()  #: these are left out if a disk has no room for them
 
@@ -114,6 +116,11 @@ def restore(
 def has_state(config: ClusterConfig, master_id: str) -> bool:
     """Returns whether a master has run in its directory. Errors: OSError."""
     return recovery.has_state(_raft_directory(config, master_id))
+
+
+def last_job_in_state(config: ClusterConfig, master_id: str) -> int:
+    """Returns the highest job id of a stopped master's state, or 0. Errors: as `recover`."""
+    return _examine(config, master_id)[1].state.next_job - 1 if has_state(config, master_id) else 0
 
 
 def set_aside(config: ClusterConfig, master_id: str) -> str:
@@ -217,12 +224,13 @@ def _found(
 
     The result is deterministic, so masters that are restored on different machines get the same state.
     """
-    requeued, founding = 0, header
-    # Each restore makes the version jump by NUMBERS_JUMP. The jump is repeated for each restore since this state was
-    # saved, because those clusters have used up their terms and job ids too.
-    for _ in range(1 + max(0, round((additions.newest_version - machine.state.version) / NUMBERS_JUMP))):
+    founding, saved_version = header, machine.state.version
+    requeued, first_job = 0, first_job_after(max(additions.above, machine.state.next_job - 1))
+    while machine.state.next_job < first_job:  # more than once if the clusters of other restores have used numbers up
         requeued += machine.begin_anew("the cluster began anew with a saved state")
+    for _ in range((machine.state.version - saved_version) // NUMBERS_JUMP):
         founding = recovery.new_cluster_header(founding, cluster=config.cluster, sequence=machine.state.version)
+    closed = close_all(machine.state)
     if additions.amend is not None:
         additions.amend(machine.state)
     on_hosts = set(additions.blobs_on_hosts)
@@ -240,6 +248,7 @@ def _found(
         requeued=requeued,
         next_job=machine.state.next_job,
         only_on_hosts=tuple(owner.name for owner in owners),
+        closed=closed,
     )
 
 

@@ -22,9 +22,10 @@ from depalma.master.backup.choice import Choice
 from depalma.master.backup.manifest import Manifest
 from depalma.master.backup.master_directories import RestoreResult, has_state, set_aside
 from depalma.master.backup.restoring import restore_masters
+from depalma.master.backup.used_numbers import last_job_on
 from depalma.master.blobs.store import reserve_of
 
-Action = Literal["look", "set aside", "restore"]
+Action = Literal["look", "find last job", "set aside", "restore"]
 #: Marks the line with the report, because login scripts may print other lines.
 MARK = b"\ndepalma-report "
 _SNAPSHOT = "snapshot"
@@ -36,12 +37,13 @@ class Order(Struct, frozen=True):
     master: str
     access: Access = Access()
     manifest: Manifest | None = None
-    newest_version: int = 0
+    above: int = 0
     sizes: dict[str, int] = {}  #: of the files that follow
 
 
 class Report(Struct):
     had_state: bool = False
+    last_job: int = 0
     moved_aside: str = ""
     restored: RestoreResult | None = None
     warnings: list[str] = []
@@ -56,7 +58,7 @@ def send(order: Order, choice: Choice | None, stream: IO[bytes]) -> None:
         files[_SNAPSHOT] = choice.snapshot
         sizes = {name: path.stat().st_size for name, path in files.items()}
         order = msgspec.structs.replace(
-            order, access=choice.access, manifest=choice.manifest, newest_version=choice.newest_version, sizes=sizes
+            order, access=choice.access, manifest=choice.manifest, above=choice.above, sizes=sizes
         )
     stream.write(msgspec.json.encode(order) + b"\n")
     for path in files.values():
@@ -69,7 +71,9 @@ def carry_out(stream: IO[bytes]) -> Report:
     order, report = msgspec.json.decode(stream.readline(), type=Order), Report()
     try:
         report.had_state = has_state(order.config, order.master)
-        if order.action == "set aside":
+        if order.action == "find last job":
+            report.last_job = last_job_on(order.config, order.master, report.warnings.append)
+        elif order.action == "set aside":
             report.moved_aside = set_aside(order.config, order.master)
         elif order.action == "restore":
             report.restored = _restore(order, stream, report.warnings)
@@ -96,7 +100,7 @@ def _restore(order: Order, stream: IO[bytes], warnings: list[str]) -> RestoreRes
                 files[name] = _receive(stream, size_bytes, incoming / name)
                 room_bytes -= size_bytes if name in hosted else 0
         snapshot = files[_SNAPSHOT]
-        choice = Choice(snapshot, snapshot, order.access, order.manifest, files, newest_version=order.newest_version)
+        choice = Choice(snapshot, snapshot, order.access, order.manifest, files, above=order.above)
         return restore_masters(choice, order.config, [order.master], warnings.append, force=True)
     finally:
         shutil.rmtree(incoming)

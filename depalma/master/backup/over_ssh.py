@@ -17,7 +17,7 @@ from depalma.master.backup.choice import Choice
 from depalma.master.backup.on_machine import Action, Order, Report
 
 _TIMEOUT_S = 120.0
-#: A backup may be of any size, and ssh notices a dead machine by itself.
+#: A backup or a state may be of any size, and ssh notices a dead machine by itself.
 _RESTORE_TIMEOUT_S = 86_400.0
 
 
@@ -50,6 +50,7 @@ def _order(deployment: Deployment, order: Order, choice: Choice | None) -> Repor
     A thread streams the order and the backup through a pipe, so that the backup need not fit into memory.
     """
     reading, writing = os.pipe()
+    is_long = order.action in ("find last job", "restore")
 
     def send() -> None:
         # If the pipe breaks, the remote side reports the reason.
@@ -59,7 +60,7 @@ def _order(deployment: Deployment, order: Order, choice: Choice | None) -> Repor
     with ThreadPoolExecutor(1) as pool, os.fdopen(reading, "rb") as stdin:
         sending = pool.submit(send)
         done = deployment.run_for(
-            order.master, on_machine.__name__, stdin, _RESTORE_TIMEOUT_S if choice else _TIMEOUT_S
+            order.master, on_machine.__name__, stdin, _RESTORE_TIMEOUT_S if is_long else _TIMEOUT_S
         )
     sending.result()
     _, found, rest = done.output.rpartition(on_machine.MARK)

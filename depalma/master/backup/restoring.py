@@ -28,9 +28,7 @@ def restore_masters(
     A failure to restore the archive, the history or the audit log is only a warning.
     """
     manifest, files = choice.manifest, choice.files
-    additions = Additions(
-        choice.blobs, choice.newest_version, lambda state: impose(choice.access, state), choice.blobs_on_hosts
-    )
+    additions = Additions(choice.blobs, choice.above, lambda state: impose(choice.access, state), choice.blobs_on_hosts)
     done = restore(choice.snapshot, config, ids, force=force, additions=additions)
     if manifest is not None:
         for master in done.masters:

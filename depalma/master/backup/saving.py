@@ -60,6 +60,7 @@ class NewBackup:
             saved_at=at,
             version=state.version,
             founded_at=state.founded_at,
+            next_job=state.next_job,
             snapshot=digest,
             access=access_of(state),
             blobs=blobs,

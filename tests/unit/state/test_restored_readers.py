@@ -1,25 +1,26 @@
-"""A restore takes its users from the newest backup, and the jobs' readers from the chosen one."""
+"""A restore closes all that was open to other users, since it cannot know what was closed after the backup."""
 
-import copy
-
-from depalma.master.backup.access import access_of, impose
+from depalma.master.backup.access import Closed, close_all
 from depalma.master.state import commands as c
-from tests.unit.state.kind_examples import DIGEST
+from tests.unit.state.kind_examples import DIGEST, TREE
 
 
-def test_whoever_has_got_a_readers_name_since_reads_nothing(bench):
-    def add(name: str, token: str) -> None:
-        bench.ok(c.AddUser("", name, "user", (), token * 12, DIGEST, bench.now + 9000, bench.tick()))
+def test_jobs_schedules_and_data_sets_are_closed_and_listed(bench):
+    bench.ok(c.AddUser("", "bob", "user", (), "a" * 12, DIGEST, bench.now + 9000, bench.tick()))
+    read = bench.submit(user="ann", readers=("bob",))
+    bench.submit(user="ann")
+    shared = bench.submit(user="cy", ports=("web",), share=("all",))
+    bench.ok(c.AddSchedule("", "nightly", read.spec, "@daily", "UTC", bench.now + 60, bench.tick()))
+    bench.ok(c.AddDataSet("", "images", "ann", TREE, 1, 2, bench.tick()))
+    bench.ok(c.SetDataSet("", "images", "ann", ("all",), bench.tick()))
+    state = bench.state
 
-    add("bob", "a")
-    add("cy", "b")
-    add("dee", "c")
-    job = bench.submit(readers=("bob", "cy", "dee"))
-    restored = copy.deepcopy(bench.state)
-    bench.ok(c.RemoveUser("", "cy", bench.tick()))
-    bench.ok(c.RemoveUser("", "dee", bench.tick()))
-    add("cy", "d")
-
-    impose(access_of(bench.state), restored)
-
-    assert restored.jobs[job.id].spec.readers == ("bob",)
+    assert close_all(state) == (
+        Closed("job", str(read.id), "ann", ("bob",)),
+        Closed("job", str(shared.id), "cy", (), ("all",)),
+        Closed("schedule", "nightly", "ann", ("bob",)),
+        Closed("data set", "images", "ann", ("all",)),
+    )
+    assert read.spec.readers == shared.spec.share == ()
+    assert state.schedules["nightly"].spec.readers == state.data_sets["images"].readers == ()
+    close_all(bench.twin.state)

@@ -1,20 +1,44 @@
-"""What the subcommands that restore, and later `doctor`, say about the data that hosts have from before a restore."""
+"""What the subcommands that restore share, and what `doctor` says about the data that hosts have from before one."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
+import click
+
 from depalma.ctl.commands.diagnosis.doctor_finding import Finding
+from depalma.ctl.option_values import Whole
 from depalma.ctl.render.text_format import clean, count, listed, moment, size
 from depalma.ctl.session import CliSession
 from depalma.model.data.checkpoints import HOLD_DAYS
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import HeldDataJson
+    from depalma.master.backup.access import Closed
 
+#: Higher job ids would be taken for those of Slurm's array tasks.
+ABOVE = click.option(
+    "--above", type=Whole(0, 900_000_000), default=0, metavar="JOB",
+    help="Number new jobs above this one, which the cluster may have used after the backup.",
+)  # fmt: skip
 _MOST_NAMED = 10
 _ROOM_ADVICE = "; no command frees held blobs, so remove other data, or raise master_data_bytes or host_data_bytes"
+
+
+def list_closed(session: CliSession, closed: Sequence[Closed]) -> None:
+    """Tells the user what a restore has closed, and to whom it was open."""
+    groups: dict[tuple[str, str, str], list[str]] = {}
+    for each in closed:
+        given = (f"--{flag} {','.join(who)}" for flag, who in (("readers", each.readers), ("share", each.share)) if who)
+        groups.setdefault((each.kind, each.user, " ".join(given)), []).append(each.name)
+    if groups:
+        session.warn(
+            "these are closed to other users now, since their owners may have closed them after they were saved; "
+            "`set`, `data set` and a new `cron add` open them again"
+        )
+    for (kind, user, options), names in groups.items():
+        session.warn(clean(f"{kind} {' '.join(names)}{f' of {user}' if user else ''} had {options}"))
 
 
 def advise_on_hosts(session: CliSession, only_on_hosts: Sequence[str]) -> None:

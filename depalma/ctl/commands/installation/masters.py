@@ -13,6 +13,7 @@ from depalma.client.routes import masters as master_routes
 from depalma.ctl import failures
 from depalma.ctl.command import SubGroup
 from depalma.ctl.commands.installation import recovery
+from depalma.ctl.commands.installation.after_restore import list_closed
 from depalma.ctl.commands.installation.revoke import master_revoke
 from depalma.ctl.option_values import DURATION
 from depalma.ctl.render.output import Column, show_rows, show_value
@@ -93,6 +94,7 @@ def recover_command(session: CliSession, file: Path, master_id: str, force: bool
     """
     from depalma.common import config
     from depalma.master.backup.master_directories import examine, recover
+    from depalma.master.backup.used_numbers import note_restore
 
     wanted = config.load(file)
     if master_id not in [known.id for known in wanted.masters]:
@@ -109,6 +111,8 @@ def recover_command(session: CliSession, file: Path, master_id: str, force: bool
             exit_code=failures.REFUSED,
             code="needs_force",
         )
+    note_restore(config.secrets_folder(file, wanted), [master_id], done.founded.next_job, session.warn)
+    list_closed(session, done.founded.closed)
     _advise(session, wanted, file, done)
 
 

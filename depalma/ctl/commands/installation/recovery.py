@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from depalma.ctl.command import command
-from depalma.ctl.commands.installation.after_restore import advise_on_hosts
+from depalma.ctl.commands.installation.after_restore import ABOVE, advise_on_hosts, list_closed
 from depalma.ctl.commands.installation.cluster_machines import FILE, SSH_CONFIG, deployment_of, up
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import count, duration, listed
@@ -62,9 +62,18 @@ def replace(
 @click.option(
     "--revoke-tokens", is_flag=True, help="Revoke all personal tokens, because the backup may have revoked ones."
 )
+@ABOVE
 @click.pass_context
 def restore(
-    context: click.Context, /, copy: Path, file: Path, force: bool, revoke_tokens: bool, no_autostart: bool, **rest: Any
+    context: click.Context,
+    /,
+    copy: Path,
+    file: Path,
+    force: bool,
+    revoke_tokens: bool,
+    above: int,
+    no_autostart: bool,
+    **rest: Any,
 ) -> None:
     """Bring back a cluster of which only a backup is left, and start it on the machines of the cluster file.
 
@@ -85,6 +94,7 @@ def restore(
         session.warn(choice.alternative)
     age = f", saved {duration(time.time() - choice.manifest.saved_at)} ago" if choice.manifest else ""
     session.narrate(f"restoring {choice.path}{age}")
+    choice = dataclasses.replace(choice, above=max(choice.above, above))
     if revoke_tokens:
         choice = dataclasses.replace(choice, access=without_tokens(choice.access))
     if not file.exists():
@@ -95,6 +105,7 @@ def restore(
     session.narrate(f"{count(done.requeued, 'task')} that ran will run again; new jobs begin with {done.next_job}")
     if missing := done.masters[0].blobs_missing:
         session.warn(f"the copy lacks {count(len(missing), 'blob')}; tasks that need one will fail and say so")
+    list_closed(session, done.closed)
     advise_on_hosts(session, done.only_on_hosts)
     if users := [user.name for user in choice.access.people if user.tokens]:
         session.narrate(f"tokens are valid for {listed(users, limit=10)}; repeat revocations that the copy missed")

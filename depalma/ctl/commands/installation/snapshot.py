@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import shutil
 import socket
@@ -18,7 +19,7 @@ from depalma.client.routes import snapshot as snapshot_routes
 from depalma.common.files.durable import sync_to_disk
 from depalma.ctl import failures
 from depalma.ctl.command import SubGroup
-from depalma.ctl.commands.installation.after_restore import advise_on_hosts
+from depalma.ctl.commands.installation.after_restore import ABOVE, advise_on_hosts, list_closed
 from depalma.ctl.render.output import Column, Row, show_rows, show_value
 from depalma.ctl.render.text_format import count, listed, moment, size
 from depalma.ctl.session import CliSession
@@ -26,6 +27,7 @@ from depalma.ctl.session import CliSession
 if TYPE_CHECKING:
     from depalma.client.http.transport import Request
     from depalma.common.config import ClusterConfig
+    from depalma.master.backup.choice import Choice
     from depalma.master.backup.master_directories import RestoreResult
     from depalma.master.backup.snapshot_inspection import Inspection
     from depalma.master.blobs.backup import BlobWriter
@@ -329,8 +331,11 @@ def _tell_blobs(session: CliSession, value: dict[str, Any]) -> None:
 )
 @click.option("--id", "ids", multiple=True, metavar="ID", help="Prepare only this master. May be repeated.")
 @click.option("--force", is_flag=True, help="If a master already has data, move it aside.")
+@ABOVE
 @click.pass_obj
-def restore_command(session: CliSession, file: Path, cluster_file: Path, ids: tuple[str, ...], force: bool) -> None:
+def restore_command(
+    session: CliSession, file: Path, cluster_file: Path, ids: tuple[str, ...], force: bool, above: int
+) -> None:
     """Prepare masters to start from a snapshot.
 
     First stop all masters and agents, or a task could run twice. Then prepare every master from the same FILE before
@@ -340,30 +345,61 @@ def restore_command(session: CliSession, file: Path, cluster_file: Path, ids: tu
     """
     from depalma.common import config
     from depalma.master.backup.choice import choose, is_backup
-    from depalma.master.backup.master_directories import restore
+    from depalma.master.backup.master_directories import Additions, restore
     from depalma.master.backup.restoring import restore_masters, restore_secrets
+    from depalma.master.backup.used_numbers import note_restore
 
     wanted = config.load(cluster_file)
     chosen, elsewhere = _chosen(wanted, ids)
+    secrets = config.secrets_folder(cluster_file, wanted)
+    choice = choose(file, wanted.cluster, session.warn)
+    if choice.alternative:
+        session.warn(choice.alternative)
+    choice = dataclasses.replace(choice, above=max(choice.above, above))
+    choice = _numbered_above_all(session, choice, wanted, secrets, chosen)
     if is_backup(file):
-        choice = choose(file, wanted.cluster, session.warn)
-        if choice.alternative:
-            session.warn(choice.alternative)
-        file = choice.path
-        session.narrate(f"restoring {file}")
+        session.narrate(f"restoring {choice.path}")
         done = restore_masters(choice, wanted, chosen, session.warn, force=force)
-        if not (secrets := config.secrets_folder(cluster_file, wanted)).exists():
+        if not secrets.exists():
             restore_secrets(choice, cluster_file, session.narrate)
             if elsewhere:
                 session.narrate(f"copy {secrets} to the machines of {listed(elsewhere)} first")
     else:
-        done = restore(file, wanted, chosen, force=force)
+        done = restore(file, wanted, chosen, force=force, additions=Additions(above=choice.above))
+    note_restore(secrets, chosen, done.next_job, session.warn)
     value = {**_fields(done), "elsewhere": elsewhere}
     if session.structured:
         show_value(session, value, [], key="index")
     else:
         show_rows(session, value["masters"], _MASTER_COLUMNS, key="id")
-    _advise(session, done, file, cluster_file, elsewhere)
+    if users := [user.name for user in choice.access.people if user.tokens]:
+        session.narrate(f"tokens are valid for {listed(users, limit=10)}; repeat revocations that the copy missed")
+    _advise(session, done, f"{choice.path} -f {cluster_file}{f' --above {above}' if above else ''}", elsewhere)
+
+
+def _numbered_above_all(
+    session: CliSession, choice: Choice, config: ClusterConfig, secrets: Path, ids: Sequence[str]
+) -> Choice:
+    """Returns the choice, with new jobs above every id that these masters are known to have used.
+
+    All masters must begin with the same state, and other machines may know less. So if only some are prepared, and this
+    would change the numbers, it fails and names the option for all.
+    """
+    from depalma.master.backup.used_numbers import last_job_on, noted_restores
+    from depalma.master.state.snapshot.new_cluster import first_job_after
+
+    others = {master.id for master in config.masters}.difference(ids)
+    # The record of another master may be of this very restore.
+    noted = (job for name, job in noted_restores(secrets).items() if name not in others)
+    used = max(choice.above, *noted, *(last_job_on(config, name, session.warn) for name in ids))
+    if others and first_job_after(used) > first_job_after(choice.above):
+        raise failures.Failure(
+            f"job numbers up to {used} have been used since this was saved; nothing was changed. Prepare every master "
+            f"with --above {used}, also those that are prepared already",
+            exit_code=failures.REFUSED,
+            code="conflict",
+        )
+    return dataclasses.replace(choice, above=used)
 
 
 def _chosen(config: ClusterConfig, ids: Sequence[str]) -> tuple[list[str], list[str]]:
@@ -397,7 +433,7 @@ def is_here(host: str) -> bool:
     return True
 
 
-def _advise(session: CliSession, done: RestoreResult, file: Path, cluster_file: Path, elsewhere: list[str]) -> None:
+def _advise(session: CliSession, done: RestoreResult, arguments: str, elsewhere: list[str]) -> None:
     """Prints the result of a restore, which data it lacks, and what the user has to do next."""
     session.narrate(
         f"restored to entry {done.index} of term {done.term}; {count(done.requeued, 'task')} that ran will run again; "
@@ -409,11 +445,12 @@ def _advise(session: CliSession, done: RestoreResult, file: Path, cluster_file: 
             f"{count(len(missing), 'blob')} that the state names are in no directory here: "
             "tasks that need them will wait or fail; copy `blobs` of an old master, or restore a file with blobs"
         )
+    list_closed(session, done.closed)
     advise_on_hosts(session, done.only_on_hosts)
     if elsewhere:
         session.narrate(
             f"before any master starts, prepare {listed(elsewhere)} too, each on its machine: "
-            f"depalmactl snapshot restore {file} -f {cluster_file} --id {elsewhere[0]}"
+            f"depalmactl snapshot restore {arguments} --id {elsewhere[0]}"
         )
     if not elsewhere:
         session.narrate("start the masters, then the agents")

@@ -20,11 +20,17 @@ from depalma.model.data.checkpoints import Restore
 from depalma.model.jobs import trees_of
 from depalma.model.software.code_tree import COMMAND
 
-#: By so much the version (which fences are made of) and the numbers of events jump: more than a cluster does in years.
+#: The version (which fences are made of) and the numbers of events jump by so much for each round of job ids: more
+#: than a cluster does in years.
 NUMBERS_JUMP = 10**12
 #: Job ids are for humans: they go on at the second next round number, or the next if that is far enough.
 JOBS_ROUND = 1_000_000
 JOBS_LOST_AT_MOST = 500_000
+
+
+def first_job_after(last_job: int) -> int:
+    """Returns the id with which a restored cluster begins, if `last_job` is the highest that is known to be used."""
+    return (last_job + 1 + JOBS_LOST_AT_MOST) // JOBS_ROUND * JOBS_ROUND + JOBS_ROUND + 1
 
 
 def begin_anew(state: ClusterState, reason: str) -> int:
@@ -34,12 +40,14 @@ def begin_anew(state: ClusterState, reason: str) -> int:
     snapshot is used again. The result depends on the state alone, so masters that each do this agree.
     """
     at = state.events.records[-1].at if state.events.records else 0.0
-    state.version += NUMBERS_JUMP
     first_skipped, earlier = state.next_job, state.restore.skipped if state.restore else ()
-    state.next_job = (state.next_job + JOBS_LOST_AT_MOST) // JOBS_ROUND * JOBS_ROUND + JOBS_ROUND + 1
+    state.next_job = first_job_after(state.next_job - 1)
+    # So of two restored clusters, the one with the higher job ids has the higher numbers of every kind.
+    jump = (state.next_job // JOBS_ROUND - state.version // NUMBERS_JUMP) * NUMBERS_JUMP
+    state.version += jump
     state.restore = Restore(state.next_job, skipped=(*earlier, (first_skipped, state.next_job - 1)))
-    state.events.next_index += NUMBERS_JUMP
-    state.webhooks.jump(NUMBERS_JUMP, state.version)
+    state.events.next_index += jump
+    state.webhooks.jump(jump, state.version)
     detail: Detail = {"reason": reason, "version": state.version, "next_job": state.next_job}
     state.events.add("cluster.restored", at, detail=detail)
     state.masters.clear()  # They were the old cluster's. The first leader records the new ones.
