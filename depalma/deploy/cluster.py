@@ -236,6 +236,8 @@ class Deployment:
         """Rehearses the upgrade on the leader, if there is one to do and it can still go back. Errors: NotUpgraded."""
         fleet = self.fleet
         old = [master for master in fleet.placed("master") if fleet.report(*master).other_release]
+        # A master that only changes its Python has nothing to rehearse, and keeps the backup of the last upgrade.
+        old = [master for master in old if f"{plan.RELEASES}{self.release}-" not in fleet.report(*master).python]
         if old and not upgrade.is_final:
             running = [master for master in old if fleet.report(*master).running]
             master = in_upgrade_order(running, self._roles())[-1] if running else old[0]

@@ -45,7 +45,7 @@ class Options(Struct, frozen=True, kw_only=True):
     ssh: tuple[str, ...] = ()  #: arguments for ssh, before the machine's name
     wheelhouse: Path | None = None  #: wheels of the dependencies, for machines without a package index
     offline: bool = False  #: do not use the machines' package indexes
-    python: str = ""  #: interpreter to try first on the machines
+    python: str = ""  #: the interpreter that the machines must use; empty: they keep theirs, or look for one
     wait_s: float = 60.0  #: how long a daemon may take to come up
     patience_s: float = 30.0  #: how long a daemon may take to stop
     drain_s: float = 300.0  #: how long an upgrade waits for the tasks of a host
@@ -62,6 +62,7 @@ class MachineOutcome(Struct, kw_only=True):
     installed: bool = False
     version: str = ""
     executable: str = ""  #: the interpreter of the release that answered
+    python: str = ""  #: its version, such as 3.14
     bare_python: RemotePython | None = None  #: the machine's Python, if this release is not installed there yet
     problem: str = ""
     note: str = ""  #: information that is no failure
@@ -212,6 +213,7 @@ class Fleet:
         if reply is None or done.code:
             raise HostFailed(f"the remote helper failed: {done.last_error()}")
         outcome.version, outcome.executable = reply.version, reply.executable
+        outcome.python = reply.python.rpartition(".")[0]
         in_file = {daemon.name for daemon in machine.daemons}
         outcome.take(replace(report, asked_for=report.name in in_file) for report in reply.reports)
 
@@ -273,8 +275,12 @@ class Fleet:
             found[machine.target] = findings
             if bare:
                 findings.missing += uploads.lacking(bare)
-                if bare.tag != sys.implementation.cache_tag and machine.only("agent"):
-                    outcome.note = f"it has Python {bare.version}, and runs functions only for clients that have it too"
+            version, own = bare.version if bare else outcome.python, f"3.{sys.version_info.minor}"
+            if version != own and machine.only("agent"):
+                outcome.note = (
+                    f"it has Python {version}, and runs functions only for clients that have it too; "
+                    f"this program has {own}, and --python names another"
+                )
 
         self.each(machines, check)
         for target, missing in with_shared_directories(found).items():

@@ -65,6 +65,11 @@ class DaemonRecord(Struct, frozen=True):
     fingerprint: str
     argv: list[str]
 
+    def is_of(self, spec: DaemonSpec) -> bool:
+        """Returns whether the process was started with the fingerprint and in the environment that `spec` asks for."""
+        environment = Path(spec.python or sys.executable).parent
+        return self.fingerprint == spec.fingerprint and Path(self.argv[0]).parent == environment
+
 
 _Planned = tuple["RecordedDaemon", DaemonSpec]
 
@@ -143,10 +148,10 @@ class RecordedDaemon:
     def _differs(self, spec: DaemonSpec) -> str:
         """Returns what the daemon needs to match `spec`: "restart", "files", or "" if it is up to date.
 
-        It needs a restart if it runs with another fingerprint, which is the hash of all that it reads only at its
-        start. "files" means that its files, its supervisor or its start at boot have to be set up again.
+        It needs a restart if it runs with another Python or another fingerprint, which is the hash of all that it
+        reads only at its start. "files" means that its files, its supervisor or its start at boot have to be set up.
         """
-        if self.identity and self.record and self.record.fingerprint != spec.fingerprint:
+        if self.identity and self.record and not self.record.is_of(spec):
             return "restart"
         definition = self._service.definition()
         is_kept = definition and definition.autostart == spec.autostart and self._service.supervisor_pid()
@@ -215,9 +220,9 @@ class RecordedDaemon:
         """
 
         def has_started() -> bool:
-            """Returns whether the recorded process is the new agent, as its fingerprint shows."""
+            """Returns whether the recorded process is the new agent."""
             record = self._read()
-            return record is not None and record.fingerprint == spec.fingerprint
+            return record is not None and record.is_of(spec)
 
         former = self.identity
         if former is not None:

@@ -50,6 +50,7 @@ def handle(request: HelperRequest) -> HelperReply:
     """Carries out a request, and marks each report with an id of this machine and account."""
     reports = []
     if request.action == "prune":
+        os.utime(sys.prefix)  # Without --python, later requests go to the newest environment of the release.
         remove_unused_releases(Path.home())
     elif request.action == "verify":
         reports = [_verified(request, master) for master in request.daemons]

@@ -19,31 +19,40 @@ from depalma.deploy.ssh import HostFailed, Ssh, SshResult
 from depalma.errors import ConfigError
 
 INSTALL_S = 600.0
-NOT_INSTALLED, NO_PYTHON, ORPHANED = 90, 91, 92
-#: Where Pythons are looked for. That of earlier releases comes first, then one like ours: functions run only on hosts
-#: with the minor version of their client.
-_PYTHONS = (
-    f'"$D"/*/bin/python python3.{sys.version_info.minor} python3 '
-    "python3.15 python3.14 "
-    '"$HOME"/.local/bin/python3.1[4-9] "$HOME"/.pyenv/versions/3.1[4-9]*/bin/python '
-    '"$HOME"/.local/share/uv/python/cpython-3.1[4-9]*/bin/python3 '
-    '"$HOME"/*conda*/bin/python3 "$HOME"/miniforge3/bin/python3 /opt/*conda*/bin/python3'
+NOT_INSTALLED, NO_PYTHON, ORPHANED, NO_NAMED_PYTHON = 90, 91, 92, 93
+#: Where a minor version of Python is looked for beside PATH, which lacks ~/.local/bin outside a login shell.
+_PLACES = (
+    '"$HOME"/.local/bin/python3.{0} "$HOME"/.pyenv/versions/3.{0}*/bin/python '
+    '"$HOME"/.local/share/uv/python/cpython-3.{0}*/bin/python3 '
+    '"$HOME"/*conda*/bin/python3.{0} "$HOME"/miniforge3/bin/python3.{0} /opt/*conda*/bin/python3.{0}'
 )
+#: One like ours comes first, wherever it is: functions run only on hosts with the minor version of their client.
+_PYTHONS = (
+    f"python3.{sys.version_info.minor} {_PLACES.format(sys.version_info.minor)} "
+    f"python3 python3.15 python3.14 {_PLACES.format('1[4-9]')}"
+)
+_IS_NEW_ENOUGH = "assert sys.version_info >= (3,14)"
 #: Shell script that runs machine.py, or reports the machine's Python if the release is not installed there. `$1`: the
-#: release; `$2`: an interpreter to try first; `$3`: if not empty, another installed release is accepted.
+#: release; `$2`: if not empty, the interpreter that it must have; `$3`: if not empty, any installed release is
+#: accepted. Of several environments, the one that was installed or chosen last counts.
 KEEPER = (
     'S=$HOME/.local/state/depalma; D=$S/env; run() { if [ -f "$1/complete" ] && '
     '"$1/bin/python" -I -S "$1/complete" </dev/null 2>/dev/null; then '
     'M=machine; [ -s "$1/complete" ] || M=keeper; '  # release 0.1 has only the remote helper
     'exec "$1/bin/python" -I -m depalma.deploy.$M; fi; }; '
-    'A=$(uname -m); for E in "$D/$1-$A"-*; do run "$E"; done; '
-    'if [ "$3" ]; then for E in $(ls -t "$D" 2>/dev/null); do case $E in *-"$A"*) run "$D/$E";; esac; done; '
-    f'if ls "$S"/clusters/*/*/process.json >/dev/null 2>&1; then exit {ORPHANED}; fi; fi; '
-    f'for P in "$2" "$HOME/${{2#"~/"}}" {_PYTHONS}; do '
-    'F=$("$P" -I -c "import os,platform,sys,sysconfig; assert sys.version_info >= (3,14); '
+    f'offer() {{ F=$("$1" -I -c "import os,platform,sys,sysconfig; {_IS_NEW_ENOUGH}; '
     "print(sys.implementation.cache_tag + sys.abiflags, sysconfig.get_platform(), os.path.realpath(sys.executable)); "
     'print(*platform.libc_ver())" 2>/dev/null </dev/null) '
-    f'&& {{ echo "{dependencies.PYTHON_MARK}$F"; exit {NOT_INSTALLED}; }}; done; python3 -V; exit {NO_PYTHON}'
+    f'&& {{ echo "{dependencies.PYTHON_MARK}$F"; exit {NOT_INSTALLED}; }}; }}; '
+    'N=$2; case $N in "~/"*) N=$HOME/${N#"~/"};; esac; '
+    f'if [ "$N" ]; then N=$("$N" -I -c "import os,sys; {_IS_NEW_ENOUGH}; '
+    f'print(os.path.realpath(sys._base_executable))" 2>/dev/null </dev/null) || exit {NO_NAMED_PYTHON}; fi; '
+    'A=$(uname -m); L=$(ls -t "$D" 2>/dev/null); for E in $L; do case $E in "$1-$A"-*) '
+    'if [ -z "$N" ] || [ "$D/$E/bin/python" -ef "$N" ]; then run "$D/$E"; fi;; esac; done; '
+    'if [ "$3" ]; then for E in $L; do case $E in *-"$A"*) run "$D/$E";; esac; done; '
+    f'if ls "$S"/clusters/*/*/process.json >/dev/null 2>&1; then exit {ORPHANED}; fi; fi; '
+    'if [ "$N" ]; then offer "$N"; else for E in $L; do offer "$D/$E/bin/python"; done; '
+    f'for P in {_PYTHONS}; do offer "$P"; done; fi; python3 -V; exit {NO_PYTHON}'
 )
 #: Shell script that runs the program which comes first on stdin, after its length. `$1`: the interpreter; the rest are
 #: the program's arguments.
@@ -63,6 +72,8 @@ def bare_python(done: SshResult) -> RemotePython | None:
             f"found no Python 3.14 or newer{f', only {found}' if found else ''}: install one (without root: "
             "`uv python install 3.14`, pyenv or conda), or name it with --python"
         )
+    if done.code == NO_NAMED_PYTHON:
+        raise HostFailed("what --python names is missing there, or is no Python 3.14 or newer")
     if done.code == ORPHANED:
         raise HostFailed("daemons were started, but the installed release is gone; `cluster up` installs it again")
     return RemotePython.read(done.output) if done.code == NOT_INSTALLED else None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -464,3 +465,36 @@ def test_hosts_that_the_file_does_not_name(needs: Callable[..., None], tmp_path:
             assert token.read_text() != former
             assert "dropped" not in states(client)
             made.ctl("down")
+
+
+def test_daemons_move_to_the_named_python_and_keep_it(needs: Callable[..., None], tmp_path: Path) -> None:
+    needs("sshd", "ssh", "ssh-keygen")
+    (environments := tmp_path / "environments").mkdir()
+    first, other = Path(sys.executable).resolve(), tmp_path / "python3"
+    shutil.copy(first, other)  # It needs no wheels of its own.
+
+    def pythons(rows: list[dict[str, Any]]) -> set[Path]:
+        return {Path(f"/proc/{pid}/exe").readlink() for pid in pids(rows).values()}
+
+    with lab("a", tmp_path, environments) as made:
+        made.write({"m1": "a"}, {"h1": "a"})
+        made.ctl("init")
+        rows, _ = made.ctl("up", "--offline", "--python", str(first))
+        before = pids(rows)
+        (row,), _ = made.ctl("up", "--python", "/nowhere/python", code=1)
+        assert "what --python names is missing" in row["reason"]
+        assert pids(made.ctl("up", "--python", str(first))[0]) == before
+
+        with made.client() as client:
+            job = client.command(["sh", "-c", f"until [ -e {tmp_path}/go ]; do sleep 0.2; done"])
+            wait_until(lambda: job.tasks("running"), within_s=60, what="the task runs")
+            for python in (other, first):  # The task keeps the first environment from being removed.
+                rows, _ = made.ctl("up", "--offline", "--python", str(python))
+                assert actions(rows) == {"m1": "restarted", "h1": "restarted"}
+                assert pythons(rows) == {python}
+                assert pids(made.ctl("up")[0]) == pids(rows)
+            (tmp_path / "go").touch()
+            assert job.wait(60).state == "succeeded"
+            assert job.tasks()[0].attempt == 1
+        assert not (made.ssh.home("a") / "state/m1/backup-before-upgrade").exists()
+        made.ctl("down")

@@ -104,3 +104,26 @@ def test_from_the_loss_of_one_master_to_the_loss_of_all(needs: Callable[..., Non
         assert "Checksums" in made.use("snapshot", "inspect", str(copy.root))
         wait_until(lambda: f"old, of n1 ({nas})" in made.use("doctor"), within_s=200, what="the age of a new copy")
         made.ctl("down")
+
+
+def test_no_restore_begins_at_the_job_number_of_another(needs: Callable[..., None], tmp_path: Path) -> None:
+    needs("sshd", "ssh", "ssh-keygen")
+    (environments := tmp_path / "environments").mkdir()
+    saved = str(tmp_path / "saved.snap")
+    with lab("a", tmp_path, environments) as made:
+        made.write({"m1": "a"}, {}, lease_s=5.0)
+        made.ctl("init")
+        made.ctl("up", "--offline")
+        made.use("submit", "--readers", "all", "--", "true")
+        made.use("snapshot", "save", saved)
+        said = ctl(made, "cluster", "restore", saved, "--force")
+        assert "begin with 1000001" in said
+        assert "had --readers all" in said
+
+        (made.secrets / "restores.json").unlink()
+        assert "begin with 2000001" in ctl(made, "cluster", "restore", saved, "--force")
+
+        made.ctl("down")
+        shutil.rmtree(made.ssh.home("a") / "state")
+        assert "begin with 3000001" in ctl(made, "cluster", "restore", saved)
+        made.ctl("down")

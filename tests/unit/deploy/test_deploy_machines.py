@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -62,7 +63,8 @@ def python_found(home: Path, given: str = "") -> RemotePython | None:
     """Runs the script on a machine whose python3 is too old."""
     if not (programs := home / "bin").exists():
         programs.mkdir()
-        (programs / "uname").symlink_to(shutil.which("uname"))
+        for name in ("uname", "ls"):
+            (programs / name).symlink_to(shutil.which(name))
         (programs / "python3").write_text('#!/bin/sh\n[ "$1" = -V ] && echo Python 3.10.12\n')
         (programs / "python3").chmod(0o755)
     argv = ["/bin/sh", "-c", release_upload.KEEPER.replace(" /opt/", " /nowhere/"), "depalma", "r1", given, ""]
@@ -81,6 +83,31 @@ def test_a_python_that_is_too_old_is_named_and_another_is_found(tmp_path: Path) 
     (earlier := home / ".local/state/depalma/env/r0/bin").mkdir(parents=True)
     (earlier / "python").symlink_to(sys.executable)
     assert python_found(home).tag == sys.implementation.cache_tag
+
+
+def test_the_callers_version_is_looked_for_everywhere_before_any_other(tmp_path: Path) -> None:
+    with pytest.raises(HostFailed):
+        python_found(tmp_path)
+    (tmp_path / "bin/python3").write_text("#!/bin/sh\necho cpython-399 linux-x86_64 /usr/bin/python3\n")
+    assert python_found(tmp_path).version == "3.99"
+
+    (tmp_path / ".local/bin").mkdir(parents=True)
+    (tmp_path / f".local/bin/python3.{sys.version_info.minor}").symlink_to(sys.executable)
+    assert python_found(tmp_path).tag == sys.implementation.cache_tag
+
+
+def test_an_installed_release_counts_only_with_the_named_python(tmp_path: Path) -> None:
+    environment = tmp_path / f".local/state/depalma/env/r1-{os.uname().machine}-0"
+    (environment / "bin").mkdir(parents=True)
+    (environment / "complete").touch()
+    (environment / "bin/python").write_text("#!/bin/sh\n")
+    (environment / "bin/python").chmod(0o755)
+    assert python_found(tmp_path) is None
+
+    assert python_found(tmp_path, sys.executable).python == str(Path(sys.executable).resolve())
+    for unfit in ("~/nowhere", "python3"):
+        with pytest.raises(HostFailed, match="what --python names is missing"):
+            python_found(tmp_path, unfit)
 
 
 def test_the_check_names_everything_and_leaves_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

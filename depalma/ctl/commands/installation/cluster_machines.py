@@ -64,7 +64,7 @@ _COLUMNS: Sequence[Column[Row]] = (
     help="Take all dependencies from the wheels in this directory, for machines without a package index.",
 )
 @click.option("--offline", is_flag=True, help="Send all dependencies from here; no machine uses a package index.")
-@click.option("--python", default="", metavar="PATH", help="Try this Python first on the machines (3.14 or newer).")
+@click.option("--python", default="", metavar="PATH", help="Run the machines with this Python (3.14 or newer).")
 @click.option(
     "--wait", "wait_s", type=Seconds(min=0), default=60.0, metavar="S", show_default=True,
     help="Wait this many seconds for masters and agents to join.",
