@@ -359,6 +359,7 @@ class ScheduleView(Struct, frozen=True, kw_only=True):
     entrypoint: str | None = None  #: that of the job
     last_state: str = ""  #: that of its `last_job`; empty once that is archived
     directory: str = ""  #: as in the answer to a submission
+    problem: str = ""  #: why it skips its runs until a person acts
 
 
 class EventView(Struct, frozen=True, kw_only=True):

@@ -113,7 +113,8 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     Layer: _seen_by(owner="digest size_bytes blob"),
     # Jobs and schedules
     ScheduleView: _seen_by(
-        everybody="name cron zone next_at last_at last_job runs skipped catch_up overlap created_at by spec last_state",
+        everybody="name cron zone next_at last_at last_job runs skipped catch_up overlap created_at by spec last_state "
+        "problem",
         readers="command entrypoint directory",
     ),
     JobView: _seen_by(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -114,6 +115,23 @@ def host_ls(session: CliSession) -> None:
     for problem in (each for host in hosts for each in host["problems"]):
         if problem["check"] == AGENT_WAITS:  # The column REASON would truncate the advice.
             session.warn(clean(problem["text"]))
+    for line in python_differences(hosts):
+        session.warn(line)
+
+
+def python_differences(hosts: Sequence[HostViewJson]) -> list[str]:
+    """Returns a line for each version of Python that some of the hosts have, other than this program's."""
+    own, others = f"3.{sys.version_info.minor}", dict[str, list[str]]()
+    for one in hosts:
+        if one["python"] not in ("", own):
+            others.setdefault(one["python"], []).append(one["name"])
+    return [
+        clean(
+            f"functions of this Python, {own}, need a project or an image on {listed(names, limit=10)}, where it is "
+            f"{version}; use {version} here, or run: depalmactl cluster up --python PATH"
+        )
+        for version, names in others.items()
+    ]
 
 
 host.add_command(host_gpus)
@@ -150,6 +168,7 @@ def host_show(session: CliSession, name: str) -> None:
         ("Address", view["address"]),
         ("Limits", view["limits"]),
         ("Version", f"{view['version'] or '?'}, Python {view['python'] or '?'}"),
+        *(("Python", text) for text in python_differences([view])),
     ]
     show_value(session, view, [line for line in lines if line[1] not in (None, "")], key="name")
 

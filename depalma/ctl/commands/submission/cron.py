@@ -135,7 +135,15 @@ def _warn_if_no_host(session: CliSession, spec: Mapping[str, Any]) -> None:
 @click.pass_obj
 def ls(session: CliSession) -> None:
     """List the schedules."""
-    show_rows(session, session.run(schedules.schedules()), _COLUMNS, key="name")
+    found = session.run(schedules.schedules())
+    show_rows(session, found, _COLUMNS, key="name")
+    for line in schedule_problems(found):
+        session.warn(line)
+
+
+def schedule_problems(found: Sequence[ScheduleViewJson]) -> list[str]:
+    """Returns a line for each schedule that skips its runs until a person acts."""
+    return [clean(f"schedule {one['name']} skips its runs: {one['problem']}") for one in found if one["problem"]]
 
 
 @cron.command("show", examples=("depalmactl cron show nightly",))
@@ -149,6 +157,7 @@ def show(session: CliSession, schedule: str) -> None:
         ("Schedule", view["name"]),
         ("Cron", f"{view['cron']} ({view['zone']})"),
         ("Next", _time_in_zone(view, "next_at")),
+        ("Problem", view["problem"] and f"it skips its runs: {view['problem']}"),
         ("Last", last),
         ("Last job", view["last_job"]),
         ("Last state", view["last_state"]),

@@ -11,6 +11,7 @@ from msgspec import Struct
 from depalma.master.api.context import Api
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.routes.cluster import master_views
+from depalma.master.state.handlers.schedules import schedule_obstacle
 from depalma.master.state.hosts import Host
 from depalma.master.state.queries.waits import awaiting_room_by_user
 from depalma.model import MasterView
@@ -22,7 +23,7 @@ _MAX_NAMES = 3
 
 
 class Alert(Struct, frozen=True):
-    about: Literal["masters", "backups", "hosts", "copies", "room"]
+    about: Literal["masters", "backups", "hosts", "copies", "room", "schedules"]
     critical: bool  #: work has stopped, or one more failure would stop it
     text: str
 
@@ -36,7 +37,7 @@ async def alerts(api: Api, request: web.Request) -> web.StreamResponse:
     masters = await master_views(api)
     await api.state_at_rest()
     found = [*of_masters(masters), *_of_hosts(api.state.hosts.values()), *_of_copies(api), *_of_room(api)]
-    return api.reply(request, Alerts(found))
+    return api.reply(request, Alerts([*found, *_of_schedules(api)]))
 
 
 def of_masters(masters: Sequence[MasterView]) -> Iterator[Alert]:
@@ -82,6 +83,14 @@ def _of_room(api: Api) -> Iterator[Alert]:
     """Yields an alert if ended tasks wait for room in the blob store to save their results."""
     if tasks := awaiting_room_by_user(api.state).total():
         yield Alert("room", True, f"The store has no room for the results of {counted(tasks, 'ended task')}.")
+
+
+def _of_schedules(api: Api) -> Iterator[Alert]:
+    """Yields an alert if schedules skip their runs until a person acts."""
+    state, is_private = api.state, api.services.config.settings.others == "list"
+    names = sorted(one.name for one in state.schedules.values() if schedule_obstacle(state, one, is_private=is_private))
+    if names:
+        yield Alert("schedules", False, f"{_named('Schedule', names)} will not run until somebody acts.")
 
 
 def _named(noun: str, names: list[str]) -> str:

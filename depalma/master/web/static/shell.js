@@ -58,6 +58,7 @@ const ALERT_LINKS = {
   hosts: ["Show the hosts", "/hosts?state=suspect,lost,lagging,kicked,down"],
   copies: ["Show the data", "/masters"],
   room: ["Show what fills it", "/data"],
+  schedules: ["Show why", "/schedules"],
 };
 
 function Alerts() {

@@ -49,9 +49,16 @@ export default function Schedules({ me }) {
         <code>${one.cron}</code> <span class="tag">${one.zone}</span>
       `,
     },
-    { title: "Command", class: "fill muted", cell: (one) => html`<code>${one.command}</code>` },
+    {
+      title: "Command",
+      class: "fill muted",
+      cell: ({ command, problem }) => html`
+        <code>${command}</code>
+        ${problem && html`<span class="reason" title=${problem}>It skips its runs: ${problem}.</span>`}
+      `,
+    },
     { title: "User", class: "minor muted", cell: (one) => one.spec.user },
-    { title: "Next", class: "named", cell: (one) => when(one.next_at) },
+    { title: "Next", class: "named", cell: (one) => (one.problem ? "Skipped" : when(one.next_at)) },
     {
       title: "Last job",
       class: "named",
