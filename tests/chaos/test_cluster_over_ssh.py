@@ -467,6 +467,7 @@ def test_hosts_that_the_file_does_not_name(needs: Callable[..., None], tmp_path:
             made.ctl("down")
 
 
+@pytest.mark.timeout(900)  # It installs twice.
 def test_daemons_move_to_the_named_python_and_keep_it(needs: Callable[..., None], tmp_path: Path) -> None:
     needs("sshd", "ssh", "ssh-keygen")
     (environments := tmp_path / "environments").mkdir()

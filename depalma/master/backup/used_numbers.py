@@ -7,6 +7,7 @@ masters' states, in their backups, and in a file beside the secrets, which outla
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -14,14 +15,34 @@ import msgspec
 
 from depalma.common.config import ClusterConfig
 from depalma.common.files.durable import replace_file, sync_to_disk
-from depalma.errors import DepalmaError
-from depalma.master.backup.choice import Tell
+from depalma.errors import DepalmaError, Rejected
+from depalma.master.backup.choice import Choice, Tell
 from depalma.master.backup.directory import DIRECTORY, BackupDirectory, copy_name
 from depalma.master.backup.errors import DirectoryOccupied
 from depalma.master.backup.master_directories import last_job_in_state
+from depalma.master.state.snapshot.new_cluster import first_job_after
 
 #: In the directory of secrets: for each master, the id after which its last restore began.
 _FILE = "restores.json"
+
+
+def numbered_above_all(choice: Choice, config: ClusterConfig, secrets: Path, ids: Sequence[str], warn: Tell) -> Choice:
+    """Returns the choice, with new jobs above every id that these masters of this machine are known to have used.
+
+    All masters must begin with the same state, and other machines may know less. So if only some are prepared, and this
+    would change the numbers, it raises Rejected, which names the option for all. Errors: also DepalmaError, OSError.
+    """
+    others = {master.id for master in config.masters}.difference(ids)
+    # The record of another master may be of this very restore.
+    noted = (job for name, job in noted_restores(secrets).items() if name not in others)
+    used = max(choice.above, *noted, *(last_job_on(config, name, warn) for name in ids))
+    if others and first_job_after(used) > first_job_after(choice.above):
+        raise Rejected(
+            f"job numbers up to {used} have been used since this was saved; nothing was changed. Prepare every master "
+            f"with --above {used}, also those that are prepared already",
+            code="conflict",
+        )
+    return dataclasses.replace(choice, above=used)
 
 
 def last_job_on(config: ClusterConfig, master_id: str, warn: Tell) -> int:

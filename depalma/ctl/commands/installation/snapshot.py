@@ -27,7 +27,6 @@ from depalma.ctl.session import CliSession
 if TYPE_CHECKING:
     from depalma.client.http.transport import Request
     from depalma.common.config import ClusterConfig
-    from depalma.master.backup.choice import Choice
     from depalma.master.backup.master_directories import RestoreResult
     from depalma.master.backup.snapshot_inspection import Inspection
     from depalma.master.blobs.backup import BlobWriter
@@ -347,7 +346,7 @@ def restore_command(
     from depalma.master.backup.choice import choose, is_backup
     from depalma.master.backup.master_directories import Additions, restore
     from depalma.master.backup.restoring import restore_masters, restore_secrets
-    from depalma.master.backup.used_numbers import note_restore
+    from depalma.master.backup.used_numbers import note_restore, numbered_above_all
 
     wanted = config.load(cluster_file)
     chosen, elsewhere = _chosen(wanted, ids)
@@ -356,7 +355,7 @@ def restore_command(
     if choice.alternative:
         session.warn(choice.alternative)
     choice = dataclasses.replace(choice, above=max(choice.above, above))
-    choice = _numbered_above_all(session, choice, wanted, secrets, chosen)
+    choice = numbered_above_all(choice, wanted, secrets, chosen, session.warn)
     if is_backup(file):
         session.narrate(f"restoring {choice.path}")
         done = restore_masters(choice, wanted, chosen, session.warn, force=force)
@@ -375,31 +374,6 @@ def restore_command(
     if users := [user.name for user in choice.access.people if user.tokens]:
         session.narrate(f"tokens are valid for {listed(users, limit=10)}; repeat revocations that the copy missed")
     _advise(session, done, f"{choice.path} -f {cluster_file}{f' --above {above}' if above else ''}", elsewhere)
-
-
-def _numbered_above_all(
-    session: CliSession, choice: Choice, config: ClusterConfig, secrets: Path, ids: Sequence[str]
-) -> Choice:
-    """Returns the choice, with new jobs above every id that these masters are known to have used.
-
-    All masters must begin with the same state, and other machines may know less. So if only some are prepared, and this
-    would change the numbers, it fails and names the option for all.
-    """
-    from depalma.master.backup.used_numbers import last_job_on, noted_restores
-    from depalma.master.state.snapshot.new_cluster import first_job_after
-
-    others = {master.id for master in config.masters}.difference(ids)
-    # The record of another master may be of this very restore.
-    noted = (job for name, job in noted_restores(secrets).items() if name not in others)
-    used = max(choice.above, *noted, *(last_job_on(config, name, session.warn) for name in ids))
-    if others and first_job_after(used) > first_job_after(choice.above):
-        raise failures.Failure(
-            f"job numbers up to {used} have been used since this was saved; nothing was changed. Prepare every master "
-            f"with --above {used}, also those that are prepared already",
-            exit_code=failures.REFUSED,
-            code="conflict",
-        )
-    return dataclasses.replace(choice, above=used)
 
 
 def _chosen(config: ClusterConfig, ids: Sequence[str]) -> tuple[list[str], list[str]]:
