@@ -330,3 +330,27 @@ def test_results_can_be_fetched_again_and_overwrite_nothing(client: Client, ctl:
 
     assert "out/left exists and differs" in ctl(*fetch, "--all", code=1).stderr
     assert contents_of(tmp_path / "out") == {"named": (b"1\n", False), "left": (b"edited", False)}
+
+
+def test_the_data_set_of_another_login_is_replaced_only_by_force(client: Client, ctl: Call, tmp_path: Path) -> None:
+    def add_as(login: str, *words: str, code: int | None = 0) -> str:
+        directory = write_files(tmp_path / login, {"owner": login.encode()})
+        return ctl("data", "add", "faces", *(words or [str(directory)]), code=code, env={"LOGNAME": login}).stderr
+
+    def newest() -> tuple[str, int]:
+        (found,) = (one for one in client.data_sets() if one.name == "faces")
+        return found.login, found.version
+
+    job = client.command(["sh", "-c", "echo 1 >a"]).wait(60)
+    add_as("ann")
+    for words in ([], [f"job:{job.id}"]):
+        assert "data set faces is ann's" in add_as("bob", *words, code=None)
+    add_as("ann", f"job:{job.id}")
+    assert newest() == ("ann", 2)
+
+    add_as("bob", str(tmp_path / "bob"), "--force")
+    assert newest() == ("bob", 3)
+    with pytest.raises(Rejected, match="is bob's"):
+        client.add_data("faces", tmp_path / "ann")
+    assert client.add_data("faces", f"job:{job.id}", force=True).version == 4
+    client.remove_data("faces")

@@ -41,12 +41,13 @@ class DataSetMethods:
 
     @file_method
     def add_data(
-        self, name: str, directory: str | os.PathLike[str], *, progress: bool | None = None
+        self, name: str, directory: str | os.PathLike[str], *, force: bool = False, progress: bool | None = None
     ) -> ApiCall[DataSetAdded]:
         """Stores a directory as a data set, or as its next version, and returns when that is durable.
 
         `"job:42"` instead of a directory waits for that job, and takes its files without downloading them.
-        `"job:42.7"` does so for one task. A name may stand for the id.
+        `"job:42.7"` does so for one task. A name may stand for the id. The data set of another login or user is
+        replaced only with `force`.
 
         Only what the cluster lacks is sent, also after an interruption. `progress` shows a bar on stderr; the default
         is to show one at a terminal. Errors: ArchiveError or OSError that names a file; Rejected.
@@ -58,8 +59,8 @@ class DataSetMethods:
             if not is_job_or_task(source):
                 raise ValueError(f"directory: {directory!r} given; allowed: a path, job:42, job:42.7 or job:NAME")
             job, task = yield from find_task(source)
-            return (yield from data_sets.add_from_job(name, job, task))
-        return (yield from data_sets.add(name, Path(directory).expanduser(), progress))
+            return (yield from data_sets.add_from_job(name, job, task, force=force))
+        return (yield from data_sets.add(name, Path(directory).expanduser(), progress, force=force))
 
     @file_method
     def get_data(self, name: str, directory: str | os.PathLike[str], *, progress: bool | None = None) -> ApiCall[Path]:

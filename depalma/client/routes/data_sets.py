@@ -30,12 +30,12 @@ def data_sets() -> ApiCall[list[DataSetViewJson]]:
     return answer["data_sets"]
 
 
-def data_set(name: str, *, to_replace: bool = False) -> ApiCall[DataSetViewJson]:
+def data_set(name: str, *, to_replace: bool = False, force: bool = False) -> ApiCall[DataSetViewJson]:
     """Returns the newest version of a data set. Errors: Rejected (unknown_data).
 
     With `to_replace`, the master also refuses a name under which the caller could not add a version.
     """
-    return get(f"{_PATH}/{segment(name)}", {"intent": "add" if to_replace else None})
+    return get(f"{_PATH}/{segment(name)}", {"intent": "add" if to_replace else None, "force": 1 if force else None})
 
 
 def add(make_body: MakeBody) -> ApiCall[VersionAddedJson]:
@@ -49,12 +49,12 @@ def add_stored(body: Mapping[str, object]) -> ApiCall[VersionAddedJson]:
     return send("POST", _PATH, body)
 
 
-def add_from_job(name: str, job: int, task: int | None) -> ApiCall[JobAddedJson]:
+def add_from_job(name: str, job: int, task: int | None, *, force: bool) -> ApiCall[JobAddedJson]:
     """Has the files of a job or task stored as a version of a data set. Repeat it while the answer is `pending`.
 
     Errors: Rejected (not_finished).
     """
-    source = {"job": job} if task is None else {"job": job, "task": task}
+    source = {"job": job, "task": task, "force": force}
     return send("POST", f"{_PATH}/{segment(name)}/from-job", source, extra_time_s=_PACKING_ANSWER_S)
 
 

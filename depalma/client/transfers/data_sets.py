@@ -25,12 +25,12 @@ from depalma.model.data.data_sets import DataSetAdded, DataSetView
 _ASK_FOR_TASK_S = 1.0
 
 
-def add(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetAdded]:
+def add(name: str, directory: Path, progress: bool | None, *, force: bool = False) -> ApiCall[DataSetAdded]:
     """Stores a directory as the next version of a data set, and sends only what the former version lacks.
 
     Errors: ArchiveError, OSError, Rejected.
     """
-    former = yield from _version_to_replace(name)
+    former = yield from _version_to_replace(name, force=force)
     packer = TreePacker(directory, compact=True)
     with TransferBar("reading", progress) as bar:
         for found in scan(directory):
@@ -46,7 +46,7 @@ def add(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetAdd
         with TransferBar(f"sending {name}", progress) as bar:
             tree, sent_bytes = yield from upload_packed(packer, former.tree.digest if former else "", bar)
         body = {"name": name, "tree": {"digest": tree.digest}, "files": packer.files, "size_bytes": packer.size_bytes}
-        return Body(msgspec.json.encode(body), JSON)
+        return Body(msgspec.json.encode(body | {"force": force}), JSON)
 
     answer = yield from data_sets.add(upload_all)
     return DataSetAdded(
@@ -59,12 +59,12 @@ def add(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetAdd
     )
 
 
-def add_from_job(name: str, job: int, task: int | None) -> ApiCall[DataSetAdded]:
+def add_from_job(name: str, job: int, task: int | None, *, force: bool) -> ApiCall[DataSetAdded]:
     """Waits for a job or a task, and has its files stored as the next version of a data set. Errors: Rejected."""
-    former = yield from _version_to_replace(name)
+    former = yield from _version_to_replace(name, force=force)
     while True:
         try:
-            answer = yield from data_sets.add_from_job(name, job, task)
+            answer = yield from data_sets.add_from_job(name, job, task, force=force)
         except Rejected as error:
             if error.code != "not_finished":
                 raise
@@ -83,12 +83,12 @@ def add_from_job(name: str, job: int, task: int | None) -> ApiCall[DataSetAdded]
     )
 
 
-def _version_to_replace(name: str) -> ApiCall[DataSetView | None]:
+def _version_to_replace(name: str, *, force: bool) -> ApiCall[DataSetView | None]:
     """Returns the newest version, if there is one. A bad or foreign name is refused here, before a long upload."""
     if not name:
         raise Rejected("name: none given; allowed: letters, digits, '.', '_', '-'", code="bad_field")
     try:
-        return decoded((yield from data_sets.data_set(name, to_replace=True)), DataSetView)
+        return decoded((yield from data_sets.data_set(name, to_replace=True, force=force)), DataSetView)
     except Rejected as error:
         if error.code == "unknown_data":
             return None

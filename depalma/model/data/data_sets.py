@@ -24,6 +24,7 @@ class DataSet(Struct, frozen=True, kw_only=True):
     added_at: float  #: of this version
     user: str  #: its owner; empty if it was first added with the shared token
     readers: tuple[str, ...] = ()  #: the users, or `all`, whom its owner lets read it
+    login: str = ""  #: without a `user`, the login that has added this version; empty if that is not known
 
 
 class DataSetView(DataSet, frozen=True, kw_only=True):
@@ -41,6 +42,17 @@ class DataSetAdded(Struct, frozen=True, kw_only=True):
     size_bytes: int  #: of its files together
     sent_bytes: int  #: what had to be uploaded
     changed: bool  #: False: the files are those of the newest version, so no new one was made
+
+
+def replacement_problem(data_set: DataSet | None, by: str) -> str:
+    """Returns why a user or login may add a version of a data set only by force; empty if it is theirs."""
+    owner = data_set and (data_set.user or data_set.login)
+    if data_set is None or not owner or owner == by:
+        return ""
+    return (
+        f"data set {data_set.name} is {owner}'s, whose next jobs would read your files; "
+        "choose another name, or replace it with --force (in Python and HTTP, `force`)"
+    )
 
 
 def is_among(name: str, readers: tuple[str, ...]) -> bool:

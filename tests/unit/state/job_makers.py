@@ -140,9 +140,8 @@ class JobMakers:
             return c.RemoveDataSet(self.request(), name, user, now)
         if rng.random() < 0.3:
             return c.SetDataSet(self.request(), name, user, rng.choice([(), ("all",), ("ann",), ("bob", "all")]), now)
-        return c.AddDataSet(
-            self.request(), name, user, Manifest.of([(bytes(32), rng.randint(1, 3))]).payload, 1, 2, now
-        )
+        tree, by = Manifest.of([(bytes(32), rng.randint(1, 3))]).payload, rng.choice([user, user, "bob"])
+        return c.AddDataSet(self.request(), name, user, tree, 1, 2, now, by, force=rng.random() < 0.3)
 
     def graph(self) -> c.AnyLogCommand:
         """Mostly without a cycle, sometimes with one, or with a member or a job that is not there."""

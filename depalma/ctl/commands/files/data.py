@@ -29,7 +29,7 @@ _COLUMNS: Sequence[Column[DataSetViewJson]] = (
     Column("VERSION", lambda row: row["version"], right=True),
     Column("FILES", lambda row: row["files"], right=True),
     Column("SIZE", lambda row: size(row["size_bytes"]), right=True),
-    Column("USER", lambda row: row["user"]),
+    Column("USER", lambda row: row["user"] or row["login"]),
     Column("READERS", lambda row: listed(row["readers"])),
     Column("ADDED", lambda row: ago(row["added_at"]), right=True),
     Column("HOSTS", lambda row: listed(row["hosts"]), cut=True),
@@ -53,8 +53,9 @@ def data() -> None:
 @data.command("add", examples=("depalmactl data add images ~/datasets/images", "depalmactl data add tokens job:42"))
 @click.argument("name", metavar="NAME")
 @click.argument("directory", metavar="DIR|job:JOB[.TASK]", type=click.Path(file_okay=False))
+@click.option("--force", is_flag=True, help="Replace the data set of another login or user.")
 @click.pass_obj
-def data_add(session: CliSession, name: str, directory: str) -> None:
+def data_add(session: CliSession, name: str, directory: str, force: bool) -> None:
     """Store a directory, or the files of a job, as a data set, or as its next version.
 
     Only what has changed is sent. After an interruption, run the same command again to resume. Jobs that are already
@@ -72,9 +73,9 @@ def data_add(session: CliSession, name: str, directory: str) -> None:
         view = session.run(job_routes.job(job)) if task is None else session.run(job_routes.task(number))
         if view["state"] not in FINAL_STATES:
             session.narrate(f"waiting for {kind} {number} to end")
-        added, origin = session.run(data_sets.add_from_job(name, int(job), task)), f"from {kind} {number}"
+        added, origin = session.run(data_sets.add_from_job(name, int(job), task, force=force)), f"from {kind} {number}"
     elif Path(directory).is_dir() and directory:
-        added = session.run(data_sets.add(name, Path(directory), False if session.quiet else None))
+        added = session.run(data_sets.add(name, Path(directory), False if session.quiet else None, force=force))
         origin = f"sent {size(added.sent_bytes)}"
     else:
         raise click.BadParameter(f"Directory {directory!r} does not exist.", param_hint="'DIR'")

@@ -14,7 +14,7 @@ from depalma.master.api.long_responses import within_one_poll
 from depalma.master.api.permissions import check_job, refusal
 from depalma.master.api.previews import PREVIEW_QUERY, digest_of, previewed
 from depalma.master.api.problems import Problem
-from depalma.master.api.request_parsing import BodyDecoder, idempotency_key, query_choice
+from depalma.master.api.request_parsing import BodyDecoder, idempotency_key, query_choice, query_flag
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.schemas import Empty
 from depalma.master.api.submission import prepare_payload
@@ -28,7 +28,7 @@ from depalma.master.state.handlers.validation import name_problem
 from depalma.master.state.queue.awaited_ends import advice_on_parts, end_of
 from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.api.previews import Preview
-from depalma.model.data.data_sets import DataSet, DataSetView
+from depalma.model.data.data_sets import DataSet, DataSetView, replacement_problem
 from depalma.model.protocols.blobs import HOST_AWAY, NOT_PACKED, Packed
 from depalma.model.text.amounts import counted, size_text
 from depalma.model.text.id_lists import ids_text
@@ -41,6 +41,7 @@ class DataSetToAdd(Struct, frozen=True, forbid_unknown_fields=True):
     tree: Payload
     files: int = 0
     size_bytes: int = 0
+    force: bool = False  #: replace the data set of another login or user, which is otherwise `name_taken`
 
 
 class DataSetChange(Struct, frozen=True, forbid_unknown_fields=True):
@@ -50,6 +51,7 @@ class DataSetChange(Struct, frozen=True, forbid_unknown_fields=True):
 class JobToAdd(Struct, frozen=True, forbid_unknown_fields=True):
     job: int
     task: int | None = None  #: only the files of this task
+    force: bool = False  #: replace the data set of another login or user
 
 
 class JobAdded(Struct, frozen=True):
@@ -86,8 +88,10 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
 async def _add(api: Api, request: web.Request, wanted: DataSetToAdd) -> Applied:
     """Validates a data set, makes its tree durable, and commits it as the next version of its name."""
     user = await _owner_to_change(api, wanted.name)
-    request_id = idempotency_key(request)
-    command = AddDataSet(request_id, wanted.name, user, wanted.tree, wanted.files, wanted.size_bytes, now())
+    command = AddDataSet(
+        idempotency_key(request), wanted.name, user, wanted.tree, wanted.files, wanted.size_bytes, now(),
+        _name_of_caller(api), wanted.force,
+    )  # fmt: skip
     wrong = data_set_problem(command)
     if wrong is not None:
         raise Problem(wrong.code, wrong.message)
@@ -102,7 +106,7 @@ async def add_from_job(api: Api, request: web.Request) -> web.StreamResponse:
     """
     wanted: JobToAdd = await api.parsed(request, _ADD_JOB)
     name = request.match_info["name"]
-    await _check_can_add(api, name)
+    await _check_can_add(api, name, force=wanted.force)
     files = await _files_to_add(api, wanted.job, wanted.task)
     try:
         tree = await _store_data_set(api.services.blobs, files, api.caller)
@@ -110,7 +114,8 @@ async def add_from_job(api: Api, request: web.Request) -> web.StreamResponse:
         raise Problem(error.code, f"the files of job {wanted.job} cannot be stored: {error}") from error
     if tree.pending:
         return api.reply(request, JobAdded(pending=True), status=202)
-    applied = await _add(api, request, DataSetToAdd(name, Payload(digest=tree.digest), tree.files, tree.files_bytes))
+    stored = DataSetToAdd(name, Payload(digest=tree.digest), tree.files, tree.files_bytes, wanted.force)
+    applied = await _add(api, request, stored)
     assert isinstance(applied.value, int)
     added = JobAdded(version=applied.value, files=tree.files, size_bytes=tree.files_bytes)
     return api.reply(request, added, status=201, version=applied.version)
@@ -138,11 +143,18 @@ async def _files_to_add(api: Api, job_id: int, task: int | None) -> JobFiles:
     return files
 
 
-async def _check_can_add(api: Api, name: str) -> None:
+async def _check_can_add(api: Api, name: str, *, force: bool) -> None:
     """Refuses early what adding a data set would refuse: a bad name, or another's name."""
     if wrong := name_problem("name", name):
         raise Problem(wrong.code, wrong.message)
     await _owner_to_change(api, name)
+    if not force and (problem := replacement_problem(api.state.data_sets.get(name), _name_of_caller(api))):
+        raise Problem("name_taken", problem)
+
+
+def _name_of_caller(api: Api) -> str:
+    """Returns the name of the caller's token; with the shared token, the login that the client reports."""
+    return api.caller.name or api.origin().login
 
 
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
@@ -154,10 +166,13 @@ async def listing(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
-    """Shows a data set to somebody who may read it. With `intent=add`, refuses what adding it would refuse."""
-    name = request.match_info["name"]
+    """Shows a data set to somebody who may read it.
+
+    With `intent=add`, refuses what adding it would refuse, with or without `force=1`.
+    """
+    name, force = request.match_info["name"], query_flag(request, "force")
     if query_choice(request, "intent", ("add",)):
-        await _check_can_add(api, name)
+        await _check_can_add(api, name, force=force)
     data_set = find_data_set(api.state, name)
     check_reader(api, data_set)
     return api.reply(request, _view(api, data_set))
@@ -196,7 +211,7 @@ def _preview_of_removal(api: Api, data_set: DataSet) -> Preview:
         versions = (*spec.data, spec.each_file and spec.each_file.data)
         return any(used and used.tree == data_set.tree for used in versions)
 
-    owner, size = data_set.user or "the shared token", size_text(data_set.size_bytes)
+    owner, size = data_set.user or data_set.login or "the shared token", size_text(data_set.size_bytes)
     loses = [f"Version {data_set.version} of {owner}'s {name} goes, with {counted(data_set.files, 'file')} ({size})."]
     if data_set.readers:
         loses.append(f"Its readers lose it too: {', '.join(data_set.readers)}.")
@@ -274,7 +289,7 @@ ROUTES = (
     Route("GET", "/v1/data", Permission.VIEW, listing, Mode.READ, "List data sets", query=READ_QUERY,
           returns=DataSetList),
     Route("GET", "/v1/data/{name}", Permission.SUBMIT, show, Mode.READ, "Show a data set that you may read",
-          query=READ_QUERY | {"intent"}, returns=DataSetView),
+          query=READ_QUERY | {"intent", "force"}, returns=DataSetView),
     Route("PATCH", "/v1/data/{name}", Permission.SUBMIT, change, Mode.WRITE, "Set who reads a data set of your own",
           body=_CHANGE, returns=Empty),
     Route("DELETE", "/v1/data/{name}", Permission.SUBMIT, remove, Mode.WRITE, "Remove a data set of your own",

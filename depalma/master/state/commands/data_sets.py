@@ -18,6 +18,8 @@ class AddDataSet(LogCommand, frozen=True, tag="data.add"):
     files: int
     size_bytes: int
     at: float
+    by: str = ""  #: the caller's name, or with the shared token the login
+    force: bool = False  #: it may replace the data set of somebody else
 
 
 class SetDataSet(LogCommand, frozen=True, tag="data.set"):

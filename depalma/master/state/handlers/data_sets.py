@@ -15,7 +15,7 @@ from depalma.master.state.handlers.validation import (
     range_problem,
     text_problem,
 )
-from depalma.model.data.data_sets import DataSet
+from depalma.model.data.data_sets import DataSet, replacement_problem
 from depalma.model.data.digests import is_chunked
 
 MAX_DATA_SETS = 10_000
@@ -35,6 +35,9 @@ def add_data_set(state: ClusterState, command: AddDataSet) -> Applied | LogComma
         return LogCommandRejected("too_many", f"a cluster may have at most {MAX_DATA_SETS} data sets")
     if newest is not None and newest.user != command.user:
         return LogCommandRejected("name_taken", f"another user has just added a data set {command.name}")
+    # Old rule: anybody who may change a data set replaces it.
+    if not (command.force or state.replays_before(8)) and (problem := replacement_problem(newest, command.by)):
+        return LogCommandRejected("name_taken", problem)
     if newest is None or newest.tree != command.tree:
         newest = state.data_sets[command.name] = DataSet(
             name=command.name,
@@ -45,6 +48,7 @@ def add_data_set(state: ClusterState, command: AddDataSet) -> Applied | LogComma
             added_at=command.at,
             user=command.user,
             readers=() if newest is None else newest.readers,
+            login="" if command.user else command.by,
         )
         _update_schedules(state, newest)
         state.events.add("data.added", command.at, detail={"name": newest.name, "version": newest.version})
@@ -59,6 +63,7 @@ def data_set_problem(command: AddDataSet) -> LogCommandRejected | None:
     return (
         name_problem("name", command.name)
         or text_problem("user", command.user)
+        or text_problem("by", command.by)
         or payload_problem("tree", command.tree)
         or range_problem("files", command.files, 0, _MAX_NUMBER)
         or range_problem("size_bytes", command.size_bytes, 0, _MAX_NUMBER)

@@ -14,8 +14,8 @@ import { PagedTable } from "../parts/table.js";
 
 const NAMED_HOSTS = 4;
 
-const remove = ({ name, user }) => ({
-  ...removal(`the data set ${name}`, user),
+const remove = ({ name, user, login }) => ({
+  ...removal(`the data set ${name}`, user || login),
   command: () => ctl("data", "rm", name),
   request: () => ({ method: "DELETE", path: path`/v1/data/${name}` }),
   outcome: () => ({ message: `The data set ${name} is removed.` }),
@@ -101,7 +101,7 @@ export default function DataSets({ me }) {
     { title: "Version", class: "figure named", cell: (data) => number(data.version) },
     { title: "Files", class: "figure minor", cell: (data) => number(data.files) },
     { title: "Size", class: "figure", cell: (data) => size(data.size_bytes) },
-    { title: "User", class: "minor muted", cell: (data) => data.user || NOTHING },
+    { title: "User", class: "minor muted", cell: (data) => data.user || data.login || NOTHING },
     { title: "Readers", class: "named", cell: (data) => data.readers.join(", ") || NOTHING },
     { title: "Added", class: "named", cell: (data) => when(data.added_at) },
     { title: "Hosts", class: "fill named", cell: hostsOf },
