@@ -111,12 +111,12 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     #: finished jobs stay this long in the masters' memory. Unless the file states this setting, those with outputs, a
     #: checkpoint or returned values stay while there is room; see docs/operations/storage.md
     history_days: float = _UNSTATED_HISTORY_DAYS
-    #: and at most this many, besides those with `--keep`. While no majority of masters can archive them, up to a fifth
-    #: more stay
+    #: and at most this many, besides those with `--keep`; the user who has the most loses first. While no majority of
+    #: masters can archive them, up to a fifth more stay
     history_jobs: int = 100_000
     #: the archive keeps older jobs, without results and output, this long after their end, up to 100000; 0 = no archive
     archive_days: float = 100_000.0
-    #: and at most this much, at least 1 MiB. The oldest go first, and curves take up to half
+    #: and at most this much, at least 1 MiB. The user who takes the most loses first, and curves take up to half
     archive_bytes: int = 2 * 1024 * 1024 * 1024
     #: an open job, such as an executor's, is closed when it has been idle for this long
     open_job_idle_s: float = 86_400.0

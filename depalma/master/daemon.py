@@ -56,6 +56,7 @@ from depalma.master.jobarchive.curve_collector import CurveSource
 from depalma.master.leader.agent_sessions import AgentSessions
 from depalma.master.leader.change_notifier import AT_REST, CODE, HOSTS, LEADER, ChangeNotifier, Key, state_at_rest
 from depalma.master.leader.context import CommandRefused
+from depalma.master.leader.kept_files import KeptFiles
 from depalma.master.leader.known_masters import known_masters, urls
 from depalma.master.leader.leader_services import LeaderServices
 from depalma.master.leader.rates import Rates
@@ -264,6 +265,11 @@ class Master:
     def comparer(self) -> Comparer:
         """Compares tasks with earlier ones."""
         return self._leader_services.reuse.comparer
+
+    @property
+    def kept_files(self) -> KeptFiles:
+        """Stores the files of kept jobs."""
+        return self._leader_services.kept_files
 
     def free_capacity(self) -> dict[str, HostOffer]:
         """Returns the free capacity of all hosts that are connected to this master."""

@@ -378,7 +378,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
         help="Use this program instead of the image's entry point and command. '' means none.")] = None
     keep: Annotated[bool, Option("--keep", "switch", "files", label="Kept",
         changeable=True, copied=False, scheduled=False, nested=False,
-        help="Keep the job with its outputs, checkpoint and code, even when the store needs room.")] = False
+        help="Keep the job for good, with its checkpoint, code and --output files, or else all its files.")] = False
     mail_type: Annotated[tuple[str, ...], Option("--mail-type WHEN[,…]", "text", label="Mail at",
         form="Such as end,fail",
         help="Send mail at these events, as in Slurm: begin, end, fail, requeue, time_limit or all.")] = ()

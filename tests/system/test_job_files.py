@@ -532,7 +532,6 @@ def test_files_that_only_a_host_has_are_not_passed_over_in_silence(client: Clien
     job = finished(client, "echo 1 >model")
 
     assert "model (2 B)" in ctl("show", f"{job}.0", "--report", "files").stderr
-    assert f"data add NAME job:{job}" in ctl("set", str(job), "--keep").stderr
 
 
 def test_a_task_gets_its_files_when_their_host_is_back(cluster: LocalCluster, client: Client, wait_until: Call) -> None:

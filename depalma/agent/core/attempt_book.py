@@ -86,10 +86,12 @@ class AttemptBook:
 
     def report_or_upload(self, attempt: LocalAttempt, report: Report, *, agent_stops: bool) -> None:
         """Reports an attempt that is over, once the masters have everything that the report names."""
-        outputs = attempt.job.spec.outputs if report.outcome in ("succeeded", "pruned") else ()
         result = report.result if report.result is not None and report.result.digest else Payload()
         due = report.tail is not None and report.tail.is_due
         directory = report.directory if report.directory is not None and report.directory.is_due else None
+        # `keep` is looked at only now, since it can be set late, and must not change where and how a task starts.
+        wanted = attempt.job.spec.outputs or (("**",) if attempt.job.spec.keep and directory else ())
+        outputs = wanted if report.outcome in ("succeeded", "pruned") else ()
         blames = outcomes.may_be_neighbours_fault(attempt, report)
         if not (result.digest or outputs or due or directory or attempt.exit_version or blames):
             self.drop(attempt)

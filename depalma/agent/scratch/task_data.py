@@ -104,7 +104,7 @@ class TaskData:
             outputs, result = await self._store(action, pins, packed)
         except ArchiveError as error:
             problem, code = f"the output files cannot be kept: {error}", "bad_outputs"
-            if action.outputs == ("**",):  # as `reuse` sets it
+            if action.outputs == ("**",):  # as with `reuse` and `keep`
                 problem += "; name the files that you need with --output"
         except (BlobUnavailable, OSError) as error:
             problem = f"the result was lost: {error}"

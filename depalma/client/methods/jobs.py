@@ -204,7 +204,8 @@ class JobMethods:
     ) -> ApiCall[list[int]]:
         """Changes jobs that are not over, and returns their ids: `client.set_jobs(42, timeout_s=7200)`.
 
-        A new time limit holds for running tasks too. They keep their hosts and resources.
+        A new time limit holds for running tasks too. They keep their hosts and resources. `keep=True` also works for
+        ended jobs, and returns when the files that their tasks have left are stored, or raises Rejected.
         """
         tags = None if tags is None else texts("tags", tags)
         priority = changes.pop("priority", None)  # The route takes it as a field of its own, outside `changes`.

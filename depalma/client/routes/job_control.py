@@ -20,6 +20,9 @@ if TYPE_CHECKING:
         TasksReachedJson,
     )
 
+#: The leader answers within this time, also while files are still being stored.
+_STORING_ANSWER_S = 10.0
+
 
 def cancel(jobs: Sequence[int]) -> ApiCall[list[int]]:
     """Cancels jobs, and returns the ids of those that were not over."""
@@ -40,9 +43,19 @@ def prune_tasks(tasks: Sequence[str]) -> ApiCall[list[str]]:
 
 
 def change(action: str, jobs: Sequence[int], fields: Mapping[str, object] = {}) -> ApiCall[JobsChangedJson]:
-    """Applies `hold`, `release`, `suspend`, `resume`, `retry` or `set` to jobs. Fields that are None are left out."""
+    """Applies `hold`, `release`, `suspend`, `resume`, `retry` or `set` to jobs. Fields that are None are left out.
+
+    Keeping jobs returns when the files that their tasks have left are stored. Errors: Rejected (files_not_stored).
+    """
     body = {"jobs": jobs, "by": login_name(), **{name: value for name, value in fields.items() if value is not None}}
-    return send("POST", f"/v1/jobs/{action}", body)
+    changes = fields.get("changes")
+    waits_s = _STORING_ANSWER_S if isinstance(changes, Mapping) and changes.get("keep") else 0.0
+    latest: JobsChangedJson
+    answer = latest = yield from send("POST", f"/v1/jobs/{action}", body, extra_time_s=waits_s)
+    while storing := latest.get("storing"):
+        body = {"jobs": storing, "by": login_name(), "changes": {"keep": True}}
+        latest = yield from send("POST", "/v1/jobs/set", body, extra_time_s=waits_s)
+    return answer
 
 
 def change_found(action: str, search: Mapping[str, str], newest: int) -> ApiCall[BulkOutcomeJson]:

@@ -53,7 +53,7 @@ def fetch(
         view,
         target,
         warnings.warn,
-        checkpoint_directory=checkpoint_directory_of(job) if job else "",
+        job=job,
         everything=everything,
         attempt=attempt,
         force=force,
@@ -96,9 +96,8 @@ def fetch_merged(
             after, succeeded = job_routes.next_after(page), succeeded + len(page["tasks"])
             for task in page["tasks"]:
                 saving = save(
-                    task, of_task, warn, checkpoint_directory=checkpoint_directory_of(view), everything=everything,
-                    attempt=None, force=False, progress=progress,
-                )  # fmt: skip
+                    task, of_task, warn, job=view, everything=everything, attempt=None, force=False, progress=progress
+                )
                 if (yield from saving):
                     _add_to_merged(of_task, merged, task["id"], owners)
                     saved.append(task["id"])
@@ -134,11 +133,6 @@ def _move_to_user(fetched: Path, target: Path, *, force: bool) -> None:
             f"{in_the_way} exists and differs from the task's; replace it with --force, or name a new directory"
         )
     merging.replace_files(fetched, target)
-
-
-def checkpoint_directory_of(job: JobViewJson) -> str:
-    """Returns the directory that a job has named with `--checkpoint`; empty if the job has no checkpoints."""
-    return (job["asked"] or {}).get("checkpoint", "")
 
 
 def is_single(job: JobViewJson) -> bool:
@@ -184,7 +178,7 @@ def save(
     target: Path,
     warn: Warn,
     *,
-    checkpoint_directory: str,
+    job: JobViewJson | None,
     everything: bool,
     attempt: int | None,
     force: bool,
@@ -193,9 +187,12 @@ def save(
     """Adds the files of a task to a directory: all of them or none. Returns whether the task has any.
 
     The checkpoint, the named outputs and the files left on the host are merged in a hidden directory first. A running
-    task gives its present files. Errors: FileExistsError if a different file is in the way, without `force`;
-    FilesMissing, after the other files were saved; ArchiveError, OSError, Rejected.
+    task gives its present files. Only a task with a checkpoint needs its `job`.
+
+    Errors: FileExistsError if a different file is in the way, without `force`; FilesMissing, after the other files were
+    saved; ArchiveError, OSError, Rejected.
     """
+    asked = job and job["asked"]
     number = attempt or max((each["number"] for each in task["attempts"]), default=task["attempt"])
     is_running = number == task["attempt"] and task["state"] in ("running", "suspended")
     archives = {} if is_running else _archives_of(task, attempt)
@@ -203,7 +200,7 @@ def save(
         has_checkpoint=Part.CHECKPOINT in archives,
         has_outputs=Part.OUTPUTS in archives,
         has_left=not is_running and (yield from _has_left_files(task, number, attempt)),
-        everything=everything,
+        everything=everything or bool(asked and not asked["outputs"]),  # What `keep` has stored was not named.
     )
     if not (parts or is_running):
         return False
@@ -221,7 +218,7 @@ def save(
                 if not (is_there or archives):
                     return False
             else:
-                place = next_part / place_of(part, checkpoint_directory)
+                place = next_part / place_of(part, asked["checkpoint"] if asked else "")
                 partial = workplace.with_name(f"{workplace.name}.{part.name.lower()}.partial")
                 yield from fetch_archive(archives[part], place, progress, partial=partial)
             merging.add_newer(next_part, fetched)

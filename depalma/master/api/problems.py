@@ -44,6 +44,7 @@ STATUS: dict[str, int] = {
     "not_finished": 409,
     "not_packed": 409,
     "host_away": 409,
+    "files_not_stored": 409,
     "events_gone": 410,
     "too_large": 413,
     "unsupported_encoding": 415,

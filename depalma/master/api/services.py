@@ -15,6 +15,7 @@ from depalma.master.history.cluster_history import ClusterHistory
 from depalma.master.jobarchive.archive import JobArchive
 from depalma.master.leader.agent_sessions import AgentSessions
 from depalma.master.leader.change_notifier import ChangeNotifier
+from depalma.master.leader.kept_files import KeptFiles
 from depalma.master.leader.rates import Rates
 from depalma.master.leader.reuse.comparison import Comparer
 from depalma.master.scheduler.candidates import HostOffer
@@ -50,6 +51,10 @@ class Services(Protocol):
     @property
     def comparer(self) -> Comparer:
         """Compares tasks with earlier ones; only that of a leader knows all keys."""
+
+    @property
+    def kept_files(self) -> KeptFiles:
+        """Stores the files of kept jobs; only that of a leader does."""
 
     def free_capacity(self) -> dict[str, HostOffer]:
         """Returns the free capacity of all hosts that are connected to this master."""

@@ -18,7 +18,13 @@ from depalma.master.state.commands import (
     SubmitJob,
 )
 from depalma.master.state.jobs import Job
-from depalma.master.state.queries.lasting_jobs import MAX_KEPT_JOBS, MAX_KEPT_TASKS, kept_jobs, with_sources
+from depalma.master.state.queries.lasting_jobs import (
+    MAX_KEPT_JOBS,
+    MAX_KEPT_TASKS,
+    all_unstored_files,
+    kept_jobs,
+    with_sources,
+)
 from depalma.master.state.queue.quotas import Holder
 from depalma.master.state.snapshot.new_cluster import blobs_of_data_sets
 from depalma.model import JobSpec
@@ -100,7 +106,10 @@ async def _admit_keeping(api: RequestContext, command: AnyLogCommand) -> None:
         await _check_memory(api, kept, new_specs, added_tasks)
         for user in sorted({job.spec.user for job in newly_kept} | added.keys()):
             held = await in_slices(with_sources(job for job in kept if job.spec.user == user))
-            await _check_quota(api, user, held | added[user])
+            left_bytes = 0
+            for job in (job for job in newly_kept if job.spec.user == user):
+                left_bytes += sum(one.size_bytes for one in await in_slices(all_unstored_files(job)))
+            await _check_quota(api, user, held | added[user], left_bytes)
     except OverQuota:
         await api.services.barrier()
         # The retry of an accepted request must get its original answer, not a refusal.
@@ -125,8 +134,8 @@ async def _check_memory(api: RequestContext, kept: list[Job], new_specs: Sequenc
     raise OverQuota(message)
 
 
-async def _check_quota(api: RequestContext, user: str, kept: set[int]) -> None:
-    """Refuses if the blobs of the jobs in `kept` exceed the user's storage quota.
+async def _check_quota(api: RequestContext, user: str, kept: set[int], left_bytes: int) -> None:
+    """Refuses if the blobs of the jobs in `kept`, and the left files that will be stored, exceed the user's quota.
 
     Only these jobs count, so that a user who is over the quota can still keep the one job that matters.
     """
@@ -135,7 +144,7 @@ async def _check_quota(api: RequestContext, user: str, kept: set[int]) -> None:
     quota_bytes = blobs.admission.quota_bytes(("user", user), has_token=user in api.state.users.by_name)
     if quota_bytes is None:
         return
-    counted, kept_bytes = set(blobs_of_data_sets(api.state)), 0
+    counted, kept_bytes = set(blobs_of_data_sets(api.state)), left_bytes
     for job, digests in blobs.referenced.charged_by_job():
         if job.id in kept:
             kept_bytes += sum(map(blobs.ledger.size, digests - counted))

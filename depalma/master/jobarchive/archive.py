@@ -81,7 +81,7 @@ class ArchiveStatus(Struct, frozen=True, kw_only=True):
     master: str
     jobs: int
     size_bytes: int
-    dropped_before: float | None  #: jobs that ended before are no longer kept; None = nothing was deleted
+    dropped_before: float | None  #: some jobs that ended before are no longer kept; None = nothing was deleted
     missing: int  #: finished jobs that are in no reachable archive
     problem: str = ""
 
@@ -329,7 +329,7 @@ class JobArchive:
         await self._trim()
 
     async def _trim(self) -> None:
-        """Deletes the oldest jobs until the limits hold, and updates the figures that `status` reports."""
+        """Deletes jobs until the limits hold, and updates the figures that `status` reports."""
         limits, why = self.limits, self._why
         oldest = self._wall() - limits.days * DAY_S
 
@@ -501,7 +501,7 @@ class JobArchive:
         lines = []
         dropped = self._dropped
         if dropped.before and (since is None or since < dropped.before):
-            lines.append(f"jobs that finished before {moment(dropped.before)} are no longer kept ({dropped.why})")
+            lines.append(self._what_was_dropped())
         if self._gaps.missing:
             ids = shown(self._gaps.missing)
             lines.append(
@@ -516,9 +516,13 @@ class JobArchive:
         if not self.enabled:
             return "it finished, and there is no archive (archive_days 0)"
         if job <= self._dropped.job:
-            before = moment(self._dropped.before)
-            return f"jobs that finished before {before} are no longer kept ({self._dropped.why})"
+            return self._what_was_dropped()
         return f"it finished, and the archive of {self.master_id} does not have it"
+
+    def _what_was_dropped(self) -> str:
+        dropped = self._dropped
+        which = "jobs" if dropped.why == self._why[0] else "some jobs"  # For size, not every user loses.
+        return f"{which} that finished before {moment(dropped.before)} are no longer kept ({dropped.why})"
 
 
 def _ends_and_readers(jobs: Sequence[int], database: Database) -> dict[int, tuple[float | None, tuple[str, ...]]]:

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from math import ceil
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from msgspec import Struct
 from depalma.errors import DepalmaError
 from depalma.master.jobarchive.record import Record
 from depalma.master.jobarchive.search import JobQuery, any_spelling, conditions
+from depalma.master.state.queries.fair_losses import fair_losses
 from depalma.model.text.names import spellings
 
 #: `PRAGMA user_version`; increased when older releases cannot read what this one writes.
@@ -25,6 +27,12 @@ FEW = 10_000
 #: Otherwise one query scans this many ids, from the newest down.
 IDS_AT_ONCE = 100_000
 _VARIABLES = 500
+#: Roughly what a job takes in the file: its record, and its rows in the other tables and the indexes.
+_JOB_BYTES = "length(head) + length(detail) + 2 * (length(name) + length(user)) + 100"
+#: A file that is too large is cut by this share more. Choosing reads all jobs, and so must serve many deletions.
+_CUT_AHEAD = 0.01
+#: The sizes are estimates, so the file is measured again after at most this share has gone.
+_MOST_CUT = 0.1
 
 _TABLES = """
 CREATE TABLE jobs (
@@ -134,6 +142,7 @@ class Database(Connection):
     FILE = "jobs.sqlite"
     WHAT = "archive of finished jobs"
     TABLES = _TABLES
+    _chosen: Sequence[tuple[int, float]] = ()  #: the id and the end time of jobs that are yet to be deleted for size
 
     # ------------------------------------------------------------ writing
 
@@ -157,24 +166,40 @@ class Database(Connection):
             _remove(db, [job])
 
     def trim(self, ended_before: float, limit_bytes: int, why: tuple[str, str], at_most: int = 2_000) -> bool:
-        """Deletes a batch of jobs that ended before `ended_before`, or else the oldest if the file is too large.
+        """Deletes a batch of jobs that ended before `ended_before`, or else some if the file is too large.
 
         Returns whether any were deleted, in which case the caller repeats it. `why` has the reasons that are noted, for
         age and for size.
         """
         old = self._oldest(at_most, ended_before)
         reason = why[0]
-        if not old and self.used_bytes() > limit_bytes:
-            old, reason = self._oldest(max(1, min(at_most, self.count() // 10)), 1e18), why[1]
+        if not old:
+            chosen = self._chosen or self._beyond(limit_bytes)
+            old, self._chosen, reason = list(chosen[:at_most]), chosen[at_most:], why[1]
         if not old:
             return False
         ids = [job for job, _ in old]
         with self._change() as db:
             _remove(db, ids)
-            self._note(db, Dropped(max(ids), old[-1][1], reason))
+            self._note(db, Dropped(max(ids), max(end for _, end in old), reason))
         # As a script, which runs to its end: each step of this pragma frees only one page.
         self._db.executescript("PRAGMA incremental_vacuum(2000)")
         return True
+
+    def _beyond(self, limit_bytes: int) -> list[tuple[int, float]]:
+        """Returns the id and the end time of the jobs that must go: the oldest of the user who takes the most room."""
+        used_bytes, source = self.used_bytes(), "FROM jobs JOIN records USING (id)"
+        if used_bytes <= limit_bytes:
+            return []
+        held = dict(self._db.execute(f"SELECT user, sum({_JOB_BYTES}) {source} GROUP BY user").fetchall())
+
+        def oldest_first(user: str) -> Iterator[tuple[tuple[int, float], int]]:
+            sql = f"SELECT id, finished, {_JOB_BYTES} {source} WHERE user = ? ORDER BY finished"
+            with closing(self._db.execute(sql, (user,))) as rows:
+                yield from (((job, finished), size_bytes) for job, finished, size_bytes in rows)
+
+        share = min(_MOST_CUT, 1 - limit_bytes / used_bytes + _CUT_AHEAD)
+        return list(fair_losses(held, oldest_first, ceil(share * sum(held.values()))))
 
     def note_dropped(self, dropped: Dropped) -> None:
         """Notes jobs that were too old to be written."""

@@ -238,7 +238,7 @@ def _completions(done: CompletionsRecord, first_index: int) -> Completions:
             finished=_in_order(done.finished, 8, rows),
             outcomes=_in_order(done.outcomes, 4, rows),
             results=[None] * len(rows),
-            table=done.table[rows.start : rows.stop],  # there are never more outcomes than rows
+            table=done.table[rows.start : rows.stop if rows.stop < count else None],
             usage=done.usage[8 * rows.start : 8 * rows.stop],
         )
         made.extend(part, {})

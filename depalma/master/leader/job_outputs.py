@@ -57,7 +57,7 @@ def files_of(job: Job, task: int | None = None, *, everything: bool = True, name
     Without `everything`, named outputs are returned alone if there are any, without checkpoints and left files.
     The directories of a whole job are right only with its `names`; `named_files_of` reads them.
     """
-    files = JobFiles()
+    files, everything = JobFiles(), everything or not job.spec.outputs
     if task is not None or _is_single(job):
         _add_task(files, job, job.first if task is None else task, ".", everything=everything)
     else:
@@ -91,6 +91,22 @@ async def names_of(blobs: BlobService, job: Job, tasks: Iterable[int] | None = N
         names[index] = files_name(spec, argument)
         await slices.pause_if_due()
     return names
+
+
+async def left_on_host(blobs: BlobService, job: Job, task: int | None, host: str) -> list[LeftBy]:
+    """Returns the attempts whose files `files_of` may have named on a host, also if `keep` has stored them since.
+
+    A host that was told to take these files has not heard of that. Errors: UnknownBlob, BadBlob, OSError.
+    """
+    is_alone = task is not None or _is_single(job)
+    directory_of = _directories_of(job, None if is_alone else await names_of(blobs, job))
+    left = []
+    for index in range(job.first, job.first + job.total) if task is None else filter(job.has, [task]):
+        ended = job.done.find(index, job.state_of(index))
+        is_taken = ended is not None and not job.removed and (is_alone or ended.state != "pruned")
+        if is_taken and ended and ended.host == host and ended.directory and ended.directory.files:
+            left.append(LeftBy((job.id, index, ended.attempt), "." if is_alone else directory_of(index)))
+    return left
 
 
 def has_too_many_tasks(job: Job, task: int | None) -> bool:

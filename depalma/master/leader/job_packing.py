@@ -46,10 +46,10 @@ class _NotFromHost(BadBlob):
         self.host = host
 
 
-async def pack_left_files(links: HostLinks, host: str, left: list[LeftBy], reader: str) -> Packed:
-    """Has `host` pack the files that attempts have left there, and allows the host `reader` to fetch the archive."""
+async def pack_left_files(links: HostLinks, host: str, left: list[LeftBy], reader: str = "") -> Packed:
+    """Has `host` pack the files that attempts have left there, and lets any `reader` host fetch the archive."""
     packed = await _ask(links, host, PackLeftFiles(tuple(left)))
-    if packed.digest:
+    if packed.digest and reader:
         links.locations.allow(reader, packed.digest)
     return packed
 

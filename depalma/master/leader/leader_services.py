@@ -22,6 +22,7 @@ from depalma.master.leader.dispatch_loop import DispatchLoop
 from depalma.master.leader.file_tasks import FileTasks
 from depalma.master.leader.host_capacity import HostCapacity
 from depalma.master.leader.host_reconciler import HostReconciler
+from depalma.master.leader.kept_files import KeptFiles
 from depalma.master.leader.kept_workers import end_private_workers, unneeded_workers
 from depalma.master.leader.leases import Leases
 from depalma.master.leader.retention import JobRetention
@@ -71,6 +72,7 @@ class LeaderServices:
         self.reuse = ReuseService(context)
         self._webhook_deliveries = WebhookDeliveries(context, self._ended)
         self._file_tasks = FileTasks(context, self._ended)
+        self.kept_files = KeptFiles(context, self._ended)
         self._tasks: list[asyncio.Task[None]] = []
         self._killed_tasks: dict[int, object] = {}  #: of each job, the `cancelling` that agents were told
         self._requeued_tasks: dict[int, object] = {}  #: likewise its `requeuing`
@@ -109,6 +111,7 @@ class LeaderServices:
         self._webhook_deliveries.begin()
         for job in self._context.state.jobs.values():
             self._file_tasks.changed(job)
+            self.kept_files.changed(job.id)
         self._dispatch_loop.wake()
 
     def end(self) -> None:
@@ -118,6 +121,7 @@ class LeaderServices:
         self._tasks = []
         self._webhook_deliveries.end()
         self._file_tasks.end()
+        self.kept_files.end()
         self.sessions.close_all()
 
     def _ended(self, task: asyncio.Task[None]) -> None:
@@ -173,6 +177,8 @@ class LeaderServices:
                 self._killed.discard(job_id)  # its end and its retry may have come in one batch
             if job is not None and self._tasks:
                 self._file_tasks.changed(job)
+            if self._tasks:
+                self.kept_files.changed(job_id)
             if job is not None and job.running:
                 self._kill_requeued(job)
                 self._kill_pruned(job)

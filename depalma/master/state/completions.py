@@ -136,7 +136,8 @@ class Completions(Sequence[int]):
     __slots__ = (
         "_finished", "_first", "_last_result", "_ordinals", "_outcome_ids", "_outcomes", "_results", "_started",
         "_table", "_tails", "_tasks", "_usage", "_withdrawn", "bulk_at", "bulk_count", "bulk_first", "bulk_time",
-        "has_directories", "has_gpu_use", "has_values", "has_warnings", "warned_failures", "warned_successes",
+        "has_directories", "has_gpu_use", "has_outputs", "has_values", "has_warnings", "warned_failures",
+        "warned_successes",
     )  # fmt: skip
 
     def __init__(self, first_index: int) -> None:
@@ -159,6 +160,7 @@ class Completions(Sequence[int]):
         self.bulk_time = 0.0
         self.has_directories = False  #: some outcome says something about its directory
         self.has_gpu_use = False
+        self.has_outputs = False  #: some task has stored files
         self.has_values = False  #: some task has reported
         self.has_warnings = False
         #: A few tasks that ended with warnings, the last first, so that no view searches. A retry withdraws the
@@ -276,6 +278,12 @@ class Completions(Sequence[int]):
             attempt=1, host="", reason="", alternative=0, directory=None, gpu=None, warnings=(),
         )  # fmt: skip
         self.add(index, astuple(outcome), None, at, other._results[row], other._tails[row] if other._tails else None)
+
+    def add_outputs(self, index: int, outputs: Payload) -> None:
+        """Gives a finished task outputs. Its former outcome stays in the table, since others may share it."""
+        row = self._ordinals[index - self._first] - 1
+        outcome = replace(self._table[self._outcomes[row]], outputs=outputs)
+        self._outcomes[row] = self._add_outcome(outcome, astuple(outcome))
 
     def add_usage(self, cpu_s: float, peak_memory_bytes: int) -> None:
         """Records the CPU time and peak memory (0 = unknown) of the task added last. Ignores impossible values."""
@@ -493,10 +501,6 @@ class Completions(Sequence[int]):
         yield from self.printed_blobs()
         yield from (outcome.outputs.digest if outcome.outputs is not None else "" for outcome in self._table)
 
-    def has_outputs(self) -> bool:
-        """Returns whether any task has stored output files."""
-        return any(outcome.outputs is not None for outcome in self._table)
-
     def has_left_files(self) -> bool:
         """Returns whether any task has left files on its host."""
         return self.has_directories and any(outcome.directory and outcome.directory.files for outcome in self._table)
@@ -573,6 +577,7 @@ class Completions(Sequence[int]):
             self._outcome_ids[key] = len(self._table)
         self._table.append(outcome)
         self.has_gpu_use |= outcome.gpu is not None
+        self.has_outputs |= outcome.outputs is not None
         self.has_values |= bool(outcome.values)
         self.has_warnings |= bool(outcome.warnings)
         self.has_directories |= outcome.directory is not None

@@ -414,9 +414,11 @@ class JobRecord:
         if not 0 <= position < len(self.states) or self.states[position] not in FINAL_CODES:
             return None
         record = self.done.find(index, WORDS[self.states[position]])
-        if self.removed and record is not None:
+        # Outputs that the job has not named are all the files that the task has left.
+        if record is not None and (self.removed or (record.outputs is not None and not self.spec.outputs)):
             directory = record.directory and replace(record.directory, files=0, files_bytes=0, names=())
-            return replace(record, result=None, outputs=None, directory=directory)
+            record = replace(record, directory=directory)
+            return replace(record, result=None, outputs=None) if self.removed else record
         return record
 
     def end_of(self, index: int, number: int) -> tuple[str, OutputTail | None]:

@@ -75,6 +75,7 @@ _HANDLERS: Final[dict[type[LogCommand], _Handler]] = {
     commands.AddFileTasks: submissions.add_file_tasks,
     commands.CloseJob: submissions.close_job,
     commands.CancelJobs: submissions.cancel_jobs,
+    commands.StoreLeftFiles: submissions.store_left_files,
     commands.RemoveJobs: submissions.remove_jobs,
     commands.CancelTasks: task_cancellation.cancel_tasks,
     commands.ForgetJobs: submissions.forget_jobs,

@@ -1,4 +1,4 @@
-"""Marks the variables of a job whose values a backup has left out, so that the job never runs without them. [pure]"""
+"""Marks the variables whose values a backup or `rm` has left out, so that their job never runs without them. [pure]"""
 
 from __future__ import annotations
 

@@ -36,6 +36,7 @@ from depalma.master.leader.agent_sessions import AgentSessions
 from depalma.master.leader.change_notifier import CODE, HOSTS, LEADER, ChangeNotifier, Key
 from depalma.master.leader.context import CommandRefused
 from depalma.master.leader.host_capacity import HostCapacity
+from depalma.master.leader.kept_files import KeptFiles
 from depalma.master.leader.leases import Leases
 from depalma.master.leader.rates import Rates
 from depalma.master.state.cluster_state import ClusterState
@@ -145,6 +146,7 @@ class OneMaster:
         self.wall: Callable[[], float] = time.time
         self.spent: Callable[[], float] = time.thread_time
         self.sessions = AgentSessions(self, Leases(lease_times(10, 0.25)))
+        self.kept_files = KeptFiles(self, lambda task: task.cancelled() or task.result())
         self.barriers = 0
         self.trust = None
         self.free_capacity = HostCapacity(self, self.sessions).now

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from depalma.master.jobarchive import database as tables
 from depalma.master.jobarchive.database import Database, Dropped
@@ -141,7 +142,7 @@ def test_gaps(database: Database) -> None:
 
 def test_trimming_says_what_went(database: Database) -> None:
     rng = random.Random(1)
-    database.write([record(job, rng, finished=float(job)) for job in range(1, 11)])
+    database.write([replace(record(job, rng, finished=float(job)), user="ann") for job in range(1, 11)])
     assert database.dropped() == Dropped()
     assert database.trim(4.0, 2**30, ("days", "bytes"))
     assert not database.trim(4.0, 2**30, ("days", "bytes"))
@@ -150,6 +151,19 @@ def test_trimming_says_what_went(database: Database) -> None:
     assert database.dropped() == Dropped(4, 4.0, "bytes")
     assert database.gaps(1, 10) == [(1, 4)]
     assert database.search(JobQuery(tag="a"), 5, 10).records == []
+
+
+def test_the_user_who_takes_the_most_room_loses_first(database: Database) -> None:
+    rng = random.Random(1)
+    for user, jobs, size_bytes in (("ann", range(1, 201), 100), ("bob", range(201, 301), 20_000)):
+        made = (record(job, rng, finished=float(job)) for job in jobs)
+        database.write(replace(one, user=user, detail=bytes(size_bytes)) for one in made)
+    while database.trim(0.0, 2**20, ("days", "bytes"), at_most=3):
+        pass
+    ((first, last),) = database.gaps(1, 300)
+    assert first == 201
+    assert 2**19 < database.used_bytes() <= 2**20
+    assert database.dropped() == Dropped(last, float(last), "bytes")
 
 
 def test_ranges_without_ids() -> None:

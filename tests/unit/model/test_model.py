@@ -102,6 +102,7 @@ def every_command() -> list[commands.AnyLogCommand]:
         commands.NoteCards("h", "i", (Card("GPU-1", "A100", 1),), 1.0),
         commands.NoteEnvironments("h", "i", ("ann@d",), ("bob@d",), 1.0),
         commands.FailQueuedTasks((1,), "why", 1.0),
+        commands.StoreLeftFiles((1, 0, 1), Payload(digest="d", size_bytes=3), 1.0),
         commands.ReuseTasks(2, (0,), bytes(16), ((0, 1, 0),), 1.0),
         commands.LoseAttempts("h", "i", ((1, 0, 1),), "why", 1.0),
         commands.AddCode("r", "n", "module", "d", 1, "ann", 1.0),

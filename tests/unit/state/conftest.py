@@ -16,11 +16,15 @@ from depalma.master.state.hosts import Host
 from depalma.master.state.jobs import Job
 from depalma.master.state.machine import ClusterStateMachine, digest_of
 from depalma.master.state.queries.events import KINDS, events_after
+from depalma.master.state.queries.lasting_jobs import all_unstored_files
+from depalma.master.state.steps import at_once
 from depalma.master.state.task_states import TRANSITIONS
 from depalma.model import AttemptRef, EventView, HostFacts, JobSpec, Load, MasterAddress, Payload, Report
 from depalma.model.data.checkpoints import Checkpoint, CommitNote
 from depalma.model.data.storage_holds import CAUSES
+from depalma.model.data.working_directory import DirectoryReport
 from depalma.model.output.tail import OutputTail
+from depalma.model.submission.job_changes import JobChanges
 from tests.support.random_policy import BAD_SPECS, order_command, some_cards, some_needs, some_resources
 from tests.unit.state.code_makers import CodeMakers
 from tests.unit.state.file_task_makers import file_tasks
@@ -280,7 +284,7 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
             rng.choice([self.graph, self.finish]), rng.choice([self.assign, self.exec_session]), self.pass_time,
             self.data_set, self.cards, lambda: recompute(self), lambda: kept_worker(self), lambda: file_tasks(self),
             self.schedule, self.join, self.stand, rng.choice([self.gang, self.assign_gang, self.finish]),
-            lambda: reuse(self),
+            lambda: reuse(self), self.keep_files,
         ]  # fmt: skip
         return rng.choice(makers)()
 
@@ -382,10 +386,22 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
                 result=rng.choice([None, Payload(inline=b"v")]),
                 started_at=rng.choice([None, self.bench.now]),
                 tail=rng.choice([None, OutputTail(b"end"), OutputTail(digest="f" * 64, item=1)]),
+                directory=rng.choice([None, DirectoryReport(files=1, files_bytes=5, names=("model",))]),
             )
             for ref in self.live_refs(host)
         )
         return c.FinishTasks(host, self.incarnation(host), reports, self.bench.now)
+
+    def keep_files(self) -> c.AnyLogCommand:
+        """Mostly keeps a job whose tasks have left files, or stores those."""
+        left = [(job, one) for job in self.bench.state.jobs.values() for one in at_once(all_unstored_files(job))]
+        archive, now = Payload(digest="e" * 64, size_bytes=9), self.bench.now
+        if not left:
+            return c.StoreLeftFiles((self.job_id(), 0, 1), archive, now)
+        job, one = self.rng.choice(left)
+        if job.spec.keep:
+            return c.StoreLeftFiles((job.id, one.task, one.attempt), archive, now)
+        return c.SetJobs(self.request(), (job.id,), now, changes=JobChanges(keep=True))
 
     def add_host(self) -> c.AnyLogCommand:
         groups = self.rng.choice([(), ("g",), ("bad name",)])

@@ -15,9 +15,11 @@ from depalma.master.state import commands as c
 from depalma.model import Dependency, HostFacts, JobSpec, MasterAddress, Payload, Report
 from depalma.model.data.checkpoints import Checkpoint, CommitNote
 from depalma.model.data.manifests import Manifest
+from depalma.model.data.working_directory import DirectoryReport
 from depalma.model.jobs import DataVersion, EachFile
 from depalma.model.machines.gpus import Card
 from depalma.model.software.code_tree import command_digest
+from depalma.model.submission.job_changes import JobChanges
 
 SECRET = "s" * 32
 DIGEST = "a" * 64
@@ -45,7 +47,8 @@ def set_stage(bench: Any) -> None:
     bench.submit(1, open=True, hold=True, arguments=packed(1))
     bench.submit(1)
     bench.assign((3, 0, 1), host="h2")
-    bench.finish((3, 0, 1), outcome="failed", host="h2")
+    bench.finish((3, 0, 1), outcome="failed", host="h2", directory=DirectoryReport(files=1, names=("model",)))
+    bench.ok(c.SetJobs("", (3,), bench.now, changes=JobChanges(keep=True)))
     bench.submit(2, backoff_s=5.0)
     bench.ok(c.DrainHost("", "h3", None, DRAIN_AT, awaits_copies=True))
     bench.ok(c.HostSuspect("h4", "h4-1", "quiet", bench.tick()))
@@ -124,6 +127,7 @@ ACCEPTED: dict[type[Any], Maker] = {
     c.NoteEnvironments: lambda b: c.NoteEnvironments("h1", "h1-1", (f"@{DIGEST}",), (f"ann@{DIGEST}",), b.now),
     c.FailQueuedTasks: lambda b: c.FailQueuedTasks((2, 4, 5), "no such package", b.now),
     c.ReuseTasks: lambda b: c.ReuseTasks(b.state.next_job - 1, (0,), bytes(16), (), b.now),
+    c.StoreLeftFiles: lambda b: c.StoreLeftFiles((3, 0, 1), TREE, b.now),
     c.SetHost: lambda b: c.SetHost(AGAIN, "h1", b.now, slots=3),
     c.RemoveHost: lambda b: c.RemoveHost(AGAIN, "h1", True, b.now, "ann"),
     c.DrainHost: lambda b: c.DrainHost(AGAIN, "h1", b.now + 5, b.now, "update", "ann"),
@@ -219,6 +223,7 @@ REFUSED: dict[type[Any], Maker] = {
     c.NoteEnvironments: lambda b: c.NoteEnvironments("h1", "h1-9", (), (), b.now),
     c.FailQueuedTasks: lambda b: c.FailQueuedTasks((4,), "", b.now),
     c.ReuseTasks: lambda b: c.ReuseTasks(b.state.next_job - 1, (0,), bytes(16), ((0, 3, 0),), b.now),
+    c.StoreLeftFiles: lambda b: c.StoreLeftFiles((1, 0, 1), TREE, b.now),
     c.SetHost: lambda b: c.SetHost(AGAIN, "h1", b.now, slots=-1),
     c.RemoveHost: lambda b: c.RemoveHost(AGAIN, "h1", False, b.now),
     c.DrainHost: lambda b: c.DrainHost(AGAIN, "h7", None, b.now),

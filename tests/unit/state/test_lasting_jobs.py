@@ -6,13 +6,17 @@ import msgspec
 import pytest
 
 from depalma.common import config
-from depalma.master.api.views.job_details import lifetimes_of
+from depalma.master.api.views.lifetimes import lifetimes_of
+from depalma.master.jobarchive import record
+from depalma.master.leader.job_outputs import files_of, left_on_host
 from depalma.master.state import commands as c
 from depalma.master.state.queries import lasting_jobs
 from depalma.master.state.queries.lasting_jobs import DAY_S, HistoryRule, due_jobs, ended_jobs, old_results
+from depalma.master.state.snapshot import codec
 from depalma.master.state.steps import at_once
 from depalma.model import Dependency, Payload
 from depalma.model.data.checkpoints import Checkpoint
+from depalma.model.data.working_directory import DirectoryReport
 from depalma.model.submission.job_changes import JobChanges
 
 RULE = HistoryRule(days=30, most_jobs=100, results_last=True)
@@ -44,6 +48,12 @@ def due(bench, days_later, **changes):
     return sorted(job.id for group in groups for job in group)
 
 
+def lifetimes(bench, job, settings=None):
+    settings = settings or config.Settings()
+    ended = at_once(ended_jobs(bench.state, RULE._replace(results_last=settings.results_last)))
+    return lifetimes_of(bench.state.jobs[job], ended, settings, bench.now)
+
+
 def setting(bench, job, **changes):
     return c.SetJobs("", (job,), bench.tick(), changes=JobChanges(**changes))
 
@@ -72,6 +82,22 @@ def test_models_do_not_crowd_out_the_newest_calls(bench):
     models = [run(bench, model=True) for _ in range(4)]
     calls = [run(bench) for _ in range(3)]
     assert due(bench, 0, most_jobs=4) == [*models[:2], calls[0]]
+
+
+def test_the_user_who_has_the_most_jobs_loses_first(bench):
+    of_ann = [run(bench, user="ann") for _ in range(3)]
+    of_cy = run(bench, user="cy")
+    of_bob = [run(bench, user="bob", model=True) for _ in range(9)]
+    assert due(bench, 0, most_jobs=7) == of_bob[:6]
+    assert due(bench, 0, most_jobs=5) == [of_ann[0], *of_bob[:7]]
+    assert due(bench, 0, most_jobs=0) == [*of_ann, of_cy, *of_bob]
+
+
+def test_the_user_who_has_the_most_old_tasks_loses_first(bench, monkeypatch):
+    monkeypatch.setattr(lasting_jobs, "MAX_OLD_TASKS", 10)
+    run(bench, model=True, tasks=4, user="ann")
+    of_bob = [run(bench, model=True, tasks=tasks, user="bob") for tasks in (2, 3, 2, 2)]
+    assert due(bench, 31) == [of_bob[1]]
 
 
 def test_a_huge_old_job_goes_instead_of_all_older_ones(bench, monkeypatch):
@@ -106,7 +132,7 @@ def test_a_job_is_promised_room_unless_history_days_is_stated(bench, stated, las
     written = config.parse(f"masters: [{{id: m1, host: a, dir: b}}]\nsettings: {{{stated}}}")
     spelt_out = config.parse(msgspec.yaml.encode(written).decode()).settings
     assert ("history_days" in spelt_out.stated()) == bool(stated)
-    outputs, logs = lifetimes_of(bench.state.jobs[run(bench, model=True)], spelt_out, bench.now)
+    outputs, logs = lifetimes(bench, run(bench, model=True), spelt_out)
     assert (outputs.things, logs.things) == ("outputs", "logs")
     assert ("while there is room" in outputs.how_long) == lasts
 
@@ -122,7 +148,7 @@ def test_returned_values_stay_like_outputs_but_give_way_to_them_in_memory(bench)
 
 def test_large_arguments_are_promised_only_if_none_was_given_up_before_the_job_was_kept(bench):
     def stays(job):
-        return {one.things: one.how_long for one in lifetimes_of(bench.state.jobs[job], config.Settings(), bench.now)}
+        return {one.things: one.how_long for one in lifetimes(bench, job)}
 
     early, late, waiting = run(bench, keep=True, **CALL), run(bench, **CALL), bench.submit(**CALL)
     for job in (early, late, waiting.id):
@@ -137,9 +163,50 @@ def test_large_arguments_are_promised_only_if_none_was_given_up_before_the_job_w
 
 
 def test_a_job_with_too_many_tasks_is_not_promised_room(bench, monkeypatch):
-    monkeypatch.setattr("depalma.master.api.views.job_details.MAX_OLD_TASKS", 3)
-    monkeypatch.setattr("depalma.master.api.views.job_details.MAX_KEPT_TASKS", 2)
+    monkeypatch.setattr("depalma.master.api.views.lifetimes.MAX_OLD_TASKS", 3)
+    monkeypatch.setattr("depalma.master.api.views.lifetimes.MAX_KEPT_TASKS", 2)
     for tasks, lasts, can_be_kept in [(2, True, True), (3, True, False), (4, False, False)]:
-        job = bench.state.jobs[run(bench, model=True, tasks=tasks)]
-        how_long = lifetimes_of(job, config.Settings(), bench.now)[0].how_long
+        how_long = lifetimes(bench, run(bench, model=True, tasks=tasks))[0].how_long
         assert ("while there is room" in how_long, "--keep" in how_long) == (lasts, can_be_kept)
+
+
+def test_a_source_is_said_to_stay_as_long_as_the_rule_keeps_it(bench):
+    source = run(bench, model=True)
+    alone = lifetimes(bench, source)[0].how_long
+    bench.tick(10 * DAY_S)
+    reader = run(bench, model=True, after=taking(source))
+    assert alone[:16] < lifetimes(bench, source)[0].how_long[:16] == lifetimes(bench, reader)[0].how_long[:16]
+    bench.ok(setting(bench, reader, keep=True))
+    assert lifetimes(bench, source)[0].how_long == f"for as long as job {reader} is kept, which has read this job"
+    assert due(bench, 365, results_last=False) == []
+
+
+async def test_left_files_become_the_outputs_of_one_task_of_a_kept_job(bench):
+    job, archive = bench.submit(2), Payload(digest="a" * 64, size_bytes=9)
+    for task in (0, 1):
+        bench.assign((job.id, task, 1))
+        bench.finish((job.id, task, 1), directory=DirectoryReport(files=1, files_bytes=5, names=("model",)))
+    assert bench.refused(c.StoreLeftFiles((job.id, 0, 1), archive, bench.now)).code == "wrong_state"
+    bench.ok(setting(bench, job.id, keep=True))
+    assert bench.refused(c.StoreLeftFiles((job.id, 0, 2), archive, bench.now)).code == "wrong_state"
+
+    bench.ok(c.StoreLeftFiles((job.id, 0, 1), archive, bench.now))
+    assert [(one.outputs, one.directory.files) for one in map(job.outcome, (0, 1))] == [(archive, 0), (None, 1)]
+    assert [one.things for one in lifetimes(bench, job.id)] == ["outputs", "left files", "logs"]
+    # New readers take the stored files. A host that was told of the left ones before still gets them all.
+    assert [left.directory for left in files_of(job).left["h1"]] == ["1"]
+    assert [left.directory for left in await left_on_host(None, job, None, "h1")] == ["0", "1"]
+
+    bench.ok(c.StoreLeftFiles((job.id, 1, 1), archive, bench.now))
+    bench.check_snapshot()
+    assert [one.things for one in lifetimes(bench, job.id)] == ["outputs", "logs"]
+    assert record.unpack(record.pack(at_once(record.take(job))).detail).outcome(1).host == "h1"
+
+
+def test_rm_deletes_the_values_of_variables(bench):
+    job = run(bench, env={"KEY": "a secret"})
+    assert b"a secret" in b"".join(codec.encode(bench.state, "0" * 32))
+    bench.ok(c.RemoveJobs("", (job,), bench.tick()))
+    bench.check_snapshot()
+    assert b"a secret" not in b"".join(codec.encode(bench.state, "0" * 32))
+    assert list(bench.state.jobs[job].spec.env) == ["KEY"]

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from depalma.client.routes import job_control, job_reports
+from depalma.client.routes import job_control
 from depalma.client.routes import jobs as job_routes
 from depalma.client.submission.job_fields import as_changes, fields_of
 from depalma.ctl import ids
@@ -148,7 +148,7 @@ def set_command(
 
     A new time limit holds for running tasks too. New resources hold for the tasks that start from now on.
     A value of 0 or '' lifts a limit, a repeated option replaces all earlier values, and --at can only bring a start
-    forward.
+    forward. --keep waits until the files that ended tasks have left are stored, unless the job names its outputs.
     """
     if tags and no_tags:
         raise click.UsageError("give --tag or --no-tags, not both")
@@ -163,14 +163,7 @@ def set_command(
     resources = "cpus", "memory_bytes", "gpus", "gpu_memory_bytes", "gpu_model"
     only_new_tasks = changes is not None and not changes.keys().isdisjoint(resources)
     done = "changed (tasks that already run keep their resources)" if only_new_tasks else "changed"
-    changed = _control(session, "set", jobs, done, fields, yes=True)  # It has no preview to ask from.
-    for job in changed if options["keep"] else ():
-        files = session.run(job_reports.directories(job))
-        if files["tasks_with_files"] and not files["has_outputs"]:
-            session.warn(
-                f"the files that job {job} has left on hosts expire even with --keep; "
-                f"store them with: depalmactl data add NAME job:{job}"
-            )
+    _control(session, "set", jobs, done, fields, yes=True)  # It has no preview to ask from.
 
 
 def _control(

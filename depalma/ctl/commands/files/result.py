@@ -183,7 +183,7 @@ def _get_files(
                 task,
                 target,
                 warn,
-                checkpoint_directory=result_files.checkpoint_directory_of(view),
+                job=view,
                 everything=everything,
                 attempt=attempt,
                 force=force,

@@ -18,7 +18,7 @@ from depalma.master.api.routes.blobs import ticket_for
 from depalma.master.api.routes.chunks import chunked_digest_in, polled
 from depalma.master.api.routes.task_streams import require_upgrade
 from depalma.master.blobs.host_links import HostLink
-from depalma.master.leader.job_outputs import has_too_many_tasks, named_files_of
+from depalma.master.leader.job_outputs import has_too_many_tasks, left_on_host
 from depalma.master.leader.job_packing import pack_left_files
 from depalma.master.state.hosts import Host
 from depalma.model.protocols.agents import HOST_HEADER
@@ -113,7 +113,7 @@ async def left_files(api: Api, request: web.Request) -> web.StreamResponse:
     reader, blobs, job = _host_of(api, request), api.services.blobs, api.state.jobs.get(wanted.job)
     if job is None or has_too_many_tasks(job, wanted.task) or job.id not in blobs.readers.jobs_read_on(reader):
         raise Problem("not_authorised", f"no task of host {reader.name} needs the files of job {wanted.job}")
-    left = (await named_files_of(blobs, job, wanted.task)).left.get(wanted.host)
+    left = await left_on_host(blobs, job, wanted.task, wanted.host)
     if not left:
         raise Problem("output_gone", f"job {job.id} has no files on host {shown(wanted.host)}")
     return api.reply(request, await pack_left_files(blobs.hosts, wanted.host, left, reader.name))

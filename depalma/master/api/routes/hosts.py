@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 
 import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
+from depalma.common.blob_files.errors import BadBlob
+from depalma.common.event_loop import in_slices
 from depalma.master.api import host_previews
 from depalma.master.api.context import Api, now
 from depalma.master.api.permissions import check_job, manages_host
@@ -59,12 +62,15 @@ from depalma.master.state.handlers.groups import members
 from depalma.master.state.handlers.host_settings import host_to_remove
 from depalma.master.state.handlers.validation import range_problem
 from depalma.master.state.hosts import Host
+from depalma.master.state.queries.lasting_jobs import all_unstored_files, kept_jobs
 from depalma.master.state.queries.views import host_view
 from depalma.model import HostView, LoadHistory
 from depalma.model.api.previews import Preview
 from depalma.model.api.views import GroupView, HostLoad, HostRemoval, Processes
 from depalma.model.machines.hosts import AGENT_WAITS, DATA_LEFT, HELD_LEFT, HostProblem
 from depalma.model.machines.lease import outlives_agent
+from depalma.model.protocols.blobs import POLL_S, MeasureFiles
+from depalma.model.text.id_lists import ids_text
 
 #: How long hosts may take to answer: together with the rest of the request, less than a second.
 ASK_S = 0.8
@@ -301,6 +307,8 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     async def preview() -> Preview:
         has_held = await api.services.blobs.restore_hold.holds_checkpoint_on(name)
         lost = [f"{name} {_HAS_HELD}."] * has_held
+        if kept := await _kept_jobs_with_files_on(api, name):
+            lost.append(f"{name} has files of kept jobs that are not stored (ids: {ids_text(kept)}).")
         lost += [f"{name} may have {kind}." for kind in _data_at_risk(api, name)]
         return host_previews.of_removal(api.state, accepted(host_to_remove(api.state, command)), lost)
 
@@ -321,8 +329,8 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
 async def _check_removal(api: Api, name: str) -> None:
     """Refuses to remove a host that has data which exists nowhere else.
 
-    That is the last copy of a blob, or checkpoints that are newer than a restored backup and are protected (held)
-    there.
+    That is the last copy of a blob, files of a kept job, or checkpoints that are newer than a restored backup and are
+    protected (held) there.
 
     Errors: Problem.
     """
@@ -336,6 +344,23 @@ async def _check_removal(api: Api, name: str) -> None:
         # The advice names the drain, because --force also stops tasks and skips the check above.
         advice = f"fetch those that you need, run `depalmactl host drain {name} --wait`, and only then use --force"
         raise Problem("wrong_state", f"host {name} {_HAS_HELD}; {advice}")
+    if kept := await _kept_jobs_with_files_on(api, name):
+        advice = f"`depalmactl set {kept[0]} --keep` stores them, or says why it cannot; --force loses them"
+        problem = f"host {name} has files of kept jobs that are not stored (ids: {ids_text(kept)}); {advice}"
+        raise Problem("wrong_state", problem)
+
+
+async def _kept_jobs_with_files_on(api: Api, name: str) -> list[int]:
+    """Returns the kept jobs with files that only this host has, unless it says that they are gone already."""
+    blobs, found = api.services.blobs, []
+    for job in await in_slices(kept_jobs(api.state)):
+        if any(left.host == name for left in await in_slices(all_unstored_files(job))):
+            found.append(job.id)
+    if found and (link := blobs.hosts.of(name)):
+        with contextlib.suppress(BadBlob):
+            sizes = (await link.call(MeasureFiles(), POLL_S)).files
+            return [job for job in found if sizes is None or job in sizes.left_bytes]
+    return found
 
 
 def _data_at_risk(api: Api, name: str) -> list[str]:

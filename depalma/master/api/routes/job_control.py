@@ -20,6 +20,7 @@ from depalma.master.api.route import Mode, Permission, Route
 from depalma.master.api.schemas import FunctionJob
 from depalma.master.api.views.function_jobs import function_jobs
 from depalma.master.state.commands import (
+    Applied,
     CancelJobs,
     HoldJobs,
     ReleaseJobs,
@@ -79,6 +80,7 @@ class JobsChanged(Struct, frozen=True, omit_defaults=True):
     warnings: list[str] = []  #: about the first jobs that cannot start as they are now
     function_jobs: list[FunctionJob] = []  #: of a retry: those among the changed jobs that call a function
     not_done: list[str] = []  #: why the other jobs that were named have not changed
+    storing: list[int] = []  #: of `keep`: their files are still being stored; ask to keep them again until none is left
 
 
 class JobsCancelled(Struct, frozen=True, omit_defaults=True):
@@ -159,7 +161,10 @@ def _running_again(api: Api, asked: Sequence[int], changed: Sequence[int]) -> li
 
 
 async def change(api: Api, request: web.Request) -> web.StreamResponse:
-    """Changes unfinished jobs, or whether jobs are kept."""
+    """Changes unfinished jobs, or whether jobs are kept.
+
+    If the files that tasks have left cannot be stored, the jobs are changed and the answer is `files_not_stored`.
+    """
     wanted: JobsToSet = checked(await api.parsed(request, _SET))
     _check_keeping(api, wanted)
     command = SetJobs(
@@ -172,7 +177,24 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
         wanted.tags,
         _as_stored(api, wanted.changes),
     )
-    return await _done(api, request, "set", command)
+    if not (wanted.changes and wanted.changes.keep):
+        return await _done(api, request, "set", command)
+    kept_files, jobs = api.services.kept_files, list(wanted.jobs)
+    only_keeps = wanted == JobsToSet(wanted.jobs, wanted.by, changes=JobChanges(keep=True))
+    if only_keeps and all(map(kept_files.is_storing, jobs)):  # The caller waits for an earlier request.
+        answer, version = JobsChanged(jobs), api.state.version
+    else:
+        applied = await api.execute(command)
+        answer, version = await _outcome(api, "set", command, applied), applied.version
+        for job in jobs:
+            kept_files.try_again(job)
+    await kept_files.wait(jobs)
+    if storing := list(filter(kept_files.is_storing, jobs)):
+        answer = replace(answer, storing=storing)
+    if failed := [job for job in jobs if job not in storing and kept_files.problem(job)]:
+        others = f"; see `show` for the files of {counted(len(failed) - 1, 'other job')}" if failed[1:] else ""
+        raise Problem("files_not_stored", f"job {failed[0]} is kept, but {kept_files.problem(failed[0])}{others}")
+    return api.reply(request, answer, version=version)
 
 
 def _check_keeping(api: Api, wanted: JobsToSet | JobsToRetry) -> None:
@@ -218,15 +240,19 @@ async def _done(api: Api, request: web.Request, action: str, command: _Command) 
     if (answer := await previewed(api, request, lambda: _preview(api, action, command), action)) is not None:
         return answer
     applied = await api.execute(command)
+    answer = await _outcome(api, action, command, applied)
+    cancelled = JobsCancelled(answer.changed, answer.not_done) if action == "cancel" else None
+    return api.reply(request, cancelled or answer, version=applied.version)
+
+
+async def _outcome(api: Api, action: str, command: _Command, applied: Applied) -> JobsChanged:
     assert isinstance(applied.value, tuple | list)
     changed = _running_again(api, command.jobs, applied.value) if action == "retry" else [*applied.value]
     left = filter(None, map(api.state.jobs.get, set(command.jobs).difference(changed)))
     not_done = refusals(DONE[action], (await in_slices(sort_out(api, action, left)))[1])
-    if action == "cancel":
-        return api.reply(request, JobsCancelled(changed, not_done), version=applied.version)
     warnings = await in_slices(never_warnings(api.state, changed)) if action in ("set", "retry") else []
     retried = function_jobs(api, changed) if action == "retry" else []
-    return api.reply(request, JobsChanged(changed, warnings, retried, not_done), version=applied.version)
+    return JobsChanged(changed, warnings, retried, not_done)
 
 
 async def _preview(api: Api, action: str, command: _Command) -> Preview:

@@ -29,7 +29,8 @@ from depalma.master.api.schemas import (
 )
 from depalma.master.api.submission import check_spec, prepare_command, prepare_items, prepare_spec
 from depalma.master.api.views.function_jobs import function_jobs
-from depalma.master.api.views.job_details import lifetimes_of, with_details
+from depalma.master.api.views.job_details import with_details
+from depalma.master.api.views.lifetimes import find_lifetimes
 from depalma.master.leader.dry_run import trial_in_steps
 from depalma.master.leader.shared_directories import choose_directory
 from depalma.master.leader.task_failures import with_failures
@@ -219,7 +220,7 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
     if not until or job.is_final:  # Clients keep the final view, and do not ask again.
         view = await with_details(api, request, job, view)
     if not until:
-        lifetimes = lifetimes_of(job, api.services.config.settings, now())
+        lifetimes = await find_lifetimes(api, request, job)
         view = replace(view, kept_on_hosts=await hosted_blobs_of(api, job.id), lifetimes=lifetimes)
         (view,) = await with_actions(api, [view])
     (view,) = await with_failures(api.state, api.services.blobs, [view])

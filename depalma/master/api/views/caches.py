@@ -94,20 +94,21 @@ class _Dependents:
         self._by_source: dict[int, set[int]] = {}
         self._next_job = 0  #: all jobs below it were read
 
-    def of(self, state: ClusterState, source: int) -> Steps[tuple[int, ...]]:
+    def of(self, state: ClusterState, source: int, most: int | None = _MAX_DEPENDENTS) -> Steps[tuple[int, ...]]:
         """Returns the first jobs that depend on `source`, after indexing the jobs submitted since the last call."""
         stop = state.next_job
         unread = range(self._next_job, stop)
         for batch in batches(unread if len(unread) < len(state.jobs) else list(state.jobs)):
             for job_id in batch:
                 if job_id in state.jobs and job_id < stop:
-                    for dependency in dependencies_of(state.jobs[job_id].spec):
-                        self._by_source.setdefault(dependency.job, set()).add(job_id)
+                    spec = state.jobs[job_id].spec
+                    for named in source_jobs(spec.sources).union(one.job for one in spec.after):
+                        self._by_source.setdefault(named, set()).add(job_id)
             yield
         self._next_job = max(self._next_job, stop)
         if len(self._by_source) > 2 * len(state.jobs):
             self._by_source = {job: found for job, found in self._by_source.items() if job in state.jobs}
-        return tuple(sorted(self._by_source.get(source, ()))[:_MAX_DEPENDENTS])
+        return tuple(sorted(self._by_source.get(source, ()))[:most])
 
 
 class Caches:

@@ -64,7 +64,7 @@ async def of_job(api: Api, request: web.Request, job: Job) -> web.StreamResponse
         query_integer(request, "after", -1, least=-1),
         query_integer(request, "limit", 50, least=1, most=1000),
     )
-    has_any = (job.spec.outputs or job.spec.checkpoint) and job.id in api.state.jobs
+    has_any = (job.done.has_outputs or job.spec.checkpoint) and job.id in api.state.jobs
     found = await in_slices(_with_outputs(job, after, limit + 1)) if has_any else []
     named = await files_names(api, job, [one.index for one in found[:limit]])
     tasks = [replace(one, files_name=named.get(one.index, "")) for one in found[:limit]]
@@ -77,7 +77,7 @@ def _with_outputs(job: Job, after: int, most: int) -> Generator[None, None, list
     begun = len(job.states.rstrip(bytes([QUEUED]))) - job.done.bulk_count
     for index in range(max(job.first, after + 1), job.first + begun):
         if stored := files_of(job, index, everything=False).stored:
-            found.append(TaskOutputs(f"{job.id}.{index}", index, stored[0].archive.size_bytes))
+            found.append(TaskOutputs(f"{job.id}.{index}", index, stored[-1].archive.size_bytes))
             if len(found) == most:
                 break
         yield
@@ -93,7 +93,7 @@ async def _packed(api: Api, request: web.Request) -> _Packed | None:
     files = files_of(job, index, everything=False)
     if not files.stored:
         return None
-    (stored,) = files.stored
+    stored = files.stored[-1]
     outdated: frozenset[str] = frozenset()
     for host, (left,) in files.left.items():
         with contextlib.suppress(Problem):  # The stored state is then the newest that anybody can get.

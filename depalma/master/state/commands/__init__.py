@@ -81,6 +81,7 @@ from depalma.master.state.commands.tasks import (
     ReuseTasks,
     SetStorageHolds,
     StartTasks,
+    StoreLeftFiles,
 )
 from depalma.master.state.commands.users import (
     AddSignIn,
@@ -198,6 +199,7 @@ __all__ = [
     "SetUser",
     "SetWebhook",
     "StartTasks",
+    "StoreLeftFiles",
     "SubmitGraph",
     "SubmitJob",
     "SuspendJobs",
@@ -254,6 +256,7 @@ AnyLogCommand = (
     | NoteEnvironments
     | FailQueuedTasks
     | ReuseTasks
+    | StoreLeftFiles
     | RevokeHost
     | InviteHost
     | JoinHost

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from depalma.master.state.commands.base import LogCommand
-from depalma.model import AttemptRef, Report
+from depalma.model import AttemptRef, Payload, Report
 from depalma.model.data.checkpoints import Checkpoint, CommitNote, CommitWarning
 from depalma.model.submission.pruning import Rungs
 
@@ -158,6 +158,14 @@ class ReuseTasks(LogCommand, frozen=True, tag="task.reuse"):
     indices: tuple[int, ...]  #: of its tasks, ascending
     keys: bytes  #: of these tasks, one after the other
     equal: tuple[tuple[int, int, int], ...]  #: a task, and the job and the index of the earlier one
+    at: float
+
+
+class StoreLeftFiles(LogCommand, frozen=True, tag="task.store_left_files"):
+    """Makes a stored archive of the files that a task's last attempt has left its outputs, since its job is kept."""
+
+    attempt: AttemptRef
+    archive: Payload
     at: float
 
 

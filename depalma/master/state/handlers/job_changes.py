@@ -38,7 +38,7 @@ def change_problem(state: ClusterState, job: Job, changes: dict[str, Any], at: f
         why = "has alternatives and has started" if spec.alternatives else "was changed too often"
         advice = f"use `submit --like {job.id}`"
         return LogCommandRejected("bad_field", f"job {job.id} {why}, so its resources cannot be changed; {advice}")
-    concerns_agents = _concerns_agents(job, spec)
+    concerns_agents = _concerns_agents(state, job, spec)
     needed = RELEASE if concerns_agents else 0  # An agent of another release cannot be sent the changed job.
     if state.replays_before(7):  # Old rule: an agent takes the changes that its release knows.
         needed = release_needed_to_change(job.spec, spec, concerns_agents=concerns_agents)
@@ -55,7 +55,7 @@ def change_job(state: ClusterState, job: Job, changes: dict[str, Any], at: float
     spec = changed_spec(job.spec, changes)
     state.ready.withdraw(job)
     _count_live(state, job, -1)  # under its old tags and group
-    if _concerns_agents(job, spec):
+    if _concerns_agents(state, job, spec):
         job.revision += 1
     if _was_on_hosts(job) and requests_of(spec) != requests_of(job.spec):
         job.earlier_requests += requests_of(job.spec)
@@ -83,9 +83,11 @@ def _was_on_hosts(job: Job) -> bool:
     return bool(job.running or job.histories) or job.started_at is not None
 
 
-def _concerns_agents(job: Job, spec: JobSpec) -> bool:
+def _concerns_agents(state: ClusterState, job: Job, spec: JobSpec) -> bool:
     """Returns whether the new spec outdates the copy of the job that agents may have, and so needs a new revision."""
     differs = spec.timeout_s != job.spec.timeout_s or requests_of(spec) != requests_of(job.spec)
+    if not (job.is_final or spec.outputs or state.replays_before(8)):  # Old rule: agents do not act on `keep`.
+        differs |= spec.keep != job.spec.keep
     # Running tasks may exceed a lowered limit, which the invariants allow only in a job with a revision.
     return _was_on_hosts(job) and (differs or 0 < spec.max_running < len(job.running))
 

@@ -19,6 +19,7 @@ from depalma.master.state.commands import (
     ForgetJobs,
     LogCommandRejected,
     RemoveJobs,
+    StoreLeftFiles,
     SubmitJob,
 )
 from depalma.master.state.commands.base import no_such_job
@@ -33,11 +34,12 @@ from depalma.master.state.handlers.validation import (
     text_problem,
 )
 from depalma.master.state.jobs import Job
-from depalma.master.state.queries.lasting_jobs import exempt_jobs, kept_with_sources
+from depalma.master.state.queries.lasting_jobs import exempt_jobs, kept_with_sources, stores_left_files
 from depalma.master.state.queue.dependencies import begin, jobs_after_problem, pass_on_tasks
 from depalma.master.state.queue.sources import add_sources, forget_waiters, needed_jobs, sources_problem
 from depalma.master.state.steps import Steps
 from depalma.model import MAX_TASKS, JobSpec
+from depalma.model.attempts.lost_variables import LOST
 from depalma.model.data.each_file import MAX_FILES
 from depalma.model.submission.reuse import with_all_files_kept
 
@@ -176,6 +178,22 @@ def cancel_jobs(state: ClusterState, command: CancelJobs) -> Steps[Applied | Log
     return Applied(answer, state.version)
 
 
+def store_left_files(state: ClusterState, command: StoreLeftFiles) -> Applied | LogCommandRejected:
+    """Gives an ended task of a kept job the files that it has left as its outputs."""
+    job_id, index, number = command.attempt
+    job = state.jobs.get(job_id)
+    if job is None:
+        return _unknown(job_id)
+    if wrong := bad_digest("archive.digest", command.archive.digest) or payload_problem("archive", command.archive):
+        return wrong
+    ended = job.outcome(index)
+    if not stores_left_files(job) or ended is None or ended.attempt != number or not ended.directory or ended.outputs:
+        return LogCommandRejected("wrong_state", f"task {job_id}.{index} has no such files to be stored")
+    job.done.add_outputs(index, command.archive)
+    state.changes.jobs.add(job_id)
+    return Applied(None, state.version)
+
+
 def forget_jobs(state: ClusterState, command: ForgetJobs) -> Steps[Applied | LogCommandRejected]:
     """Drops those of the jobs that have ended, and are neither kept nor needed. Answers Applied(these jobs)."""
     exempt = (yield from exempt_jobs(state)) if command.jobs else set()
@@ -200,7 +218,7 @@ def _unknown(job: int) -> LogCommandRejected:
 def remove_jobs(state: ClusterState, command: RemoveJobs) -> Steps[Applied | LogCommandRejected]:
     """Marks ended jobs as removed, which frees their files, results and checkpoints. If one is refused, all are.
 
-    Their records stay.
+    Their records stay, without the values of their variables.
     """
     if known := state.dedup.find("remove", command.request):
         return Applied(known.value, state.version)
@@ -212,6 +230,9 @@ def remove_jobs(state: ClusterState, command: RemoveJobs) -> Steps[Applied | Log
     removed = []
     for job_id in jobs:
         job = state.jobs[job_id]
+        # Old rule: the values stay. So this is also done for a job that has been removed before.
+        if job.spec.env and not state.replays_before(8):
+            job.change_spec({"env": dict.fromkeys(job.spec.env, LOST)})
         if not job.removed:
             job.remove()
             removed.append(job_id)

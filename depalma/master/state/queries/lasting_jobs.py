@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import repeat
 from typing import NamedTuple
 
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.jobs import Job
+from depalma.master.state.queries.fair_losses import fair_losses
 from depalma.master.state.queue.sources import needed_jobs
-from depalma.master.state.steps import Steps, batches
+from depalma.master.state.steps import BATCH, Steps, batches
 from depalma.master.state.task_states import SUCCEEDED
 from depalma.model.submission.sources import jobs_read_by
 
@@ -35,6 +38,7 @@ class EndedJobs:
     jobs: list[Job] = field(default_factory=list)  #: the oldest first
     #: By job, the time from which its age counts: its end, or that of the last job with results that has read it.
     since: dict[int, float] = field(default_factory=dict)
+    kept_by: dict[int, int] = field(default_factory=dict)  #: by job, itself if it is kept, or else a kept reader
     lasting: set[int] = field(default_factory=set)  #: the jobs that age alone does not remove
     with_files: set[int] = field(default_factory=set)  #: those of them that last for outputs or a checkpoint
 
@@ -47,9 +51,45 @@ class DueJobs(NamedTuple):
     too_large: list[Job]
 
 
+class UnstoredFiles(NamedTuple):
+    """The files that an ended task has left, and that only its host has."""
+
+    task: int
+    attempt: int
+    host: str
+    size_bytes: int
+
+
+def is_kept(job: Job) -> bool:
+    """Returns whether a job has `--keep`, and `rm` has not emptied it."""
+    return job.spec.keep and not job.removed
+
+
+def stores_left_files(job: Job) -> bool:
+    """Returns whether all files that a job's tasks leave are its outputs: it is kept, and names none."""
+    return is_kept(job) and not job.spec.outputs
+
+
+def unstored_files(job: Job, start: int, stop: int) -> Iterator[UnstoredFiles]:
+    """Yields what has to be stored if a job without named outputs is kept, for some rows of its completions."""
+    for index, outcome, _, _ in job.done.attempts(start, stop) if job.done.has_directories else ():
+        left = outcome.directory
+        if outcome.outputs is None and left is not None and (left.names or left.files_bytes):  # not empty directories
+            yield UnstoredFiles(index, outcome.attempt, outcome.host, left.files_bytes)
+
+
+def all_unstored_files(job: Job) -> Steps[list[UnstoredFiles]]:
+    """Returns `unstored_files` of all tasks; nothing if the job names its outputs."""
+    found: list[UnstoredFiles] = []
+    for start in range(0, 0 if job.spec.outputs or job.removed else job.done.rows, BATCH):
+        found += unstored_files(job, start, start + BATCH)
+        yield
+    return found
+
+
 def has_outputs(job: Job) -> bool:
-    """Returns whether any task has stored files that were named with `--output`."""
-    return bool(job.spec.outputs) and not job.removed and job.done.has_outputs()
+    """Returns whether any task has stored files, because they were named with `--output` or the job was kept."""
+    return not job.removed and job.done.has_outputs
 
 
 def has_checkpoint(job: Job) -> bool:
@@ -69,7 +109,7 @@ def kept_jobs(state: ClusterState) -> Steps[list[Job]]:
     """Returns the jobs that have `--keep`, unless `rm` has emptied them."""
     kept: list[Job] = []
     for jobs in batches(list(state.jobs.values())):
-        kept += [job for job in jobs if job.spec.keep and not job.removed]
+        kept += [job for job in jobs if is_kept(job)]
         yield
     return kept
 
@@ -111,22 +151,31 @@ def exempt_jobs(state: ClusterState) -> Steps[set[int]]:
 
 
 def ended_jobs(state: ClusterState, rule: HistoryRule) -> Steps[EndedJobs]:
-    """Returns the ended jobs that may be forgotten, oldest first, and which of them have results that last.
+    """Returns the ended jobs that may be forgotten, oldest first, and which of them have results that last."""
+    needed = yield from needed_jobs(state)
+    return (yield from ended_among(state.jobs, rule, needed))
+
+
+def ended_among(jobs: Mapping[int, Job], rule: HistoryRule, needed: Collection[int] = ()) -> Steps[EndedJobs]:
+    """Returns `ended_jobs` of some jobs. It is right for each job whose readers are among them.
 
     Age counts from a job's end, so that a job that ran for weeks keeps its results as long as any other.
     """
-    exempt = yield from exempt_jobs(state)
     ended = EndedJobs()
-    for jobs in batches(list(state.jobs.values())):
-        for job in jobs:
+    for batch in batches(list(jobs.values())):
+        for job in batch:
+            if is_kept(job):
+                for source_id in jobs_read_by(job.spec):
+                    ended.kept_by.setdefault(source_id, job.id)
+                ended.kept_by[job.id] = job.id
             if job.finished_at is None:
                 continue
             ended.since[job.id] = max(job.finished_at, ended.since.get(job.id, 0.0))
-            if job.id not in exempt:
+            if job.id not in needed:
                 ended.jobs.append(job)
             if rule.results_last and has_results(job):
                 lasting = [job.id]
-                for source in filter(None, map(state.jobs.get, jobs_read_by(job.spec))):
+                for source in filter(None, map(jobs.get, jobs_read_by(job.spec))):
                     if not source.removed:
                         lasting.append(source.id)
                         ended.since[source.id] = max(job.finished_at, ended.since.get(source.id, 0.0))
@@ -135,7 +184,7 @@ def ended_jobs(state: ClusterState, rule: HistoryRule) -> Steps[EndedJobs]:
                     ended.with_files.update(lasting)
         yield
     # A job may have been retried or forgotten during the pauses.
-    ended.jobs = [job for job in ended.jobs if job.is_final and job.id in state.jobs]
+    ended.jobs = [job for job in ended.jobs if job.is_final and job.id in jobs and job.id not in ended.kept_by]
     yield
     ended.jobs.sort(key=lambda job: ended.since[job.id])
     return ended
@@ -168,28 +217,39 @@ def due_jobs(ended: EndedJobs, rule: HistoryRule, now: float) -> Steps[DueJobs]:
 
 
 def beyond_count(oldest_first: list[Job], ended: EndedJobs, most: int) -> list[Job]:
-    """Returns the jobs that have to go so that `most` are left. Those without results go first.
+    """Returns the jobs that have to go so that `most` are left. The user who has the most loses first.
 
-    Those with files go last, because each call of a client is a job, and one loop must not push out a lab's models.
-    Half of the places belong to the newest jobs of any kind, since clients may not have fetched their values yet.
+    Of a user's jobs, those without results go first. Those with files go last, because each call of a client is a job,
+    and one loop must not push out the user's models. Half of the places that a user is left with belong to their newest
+    jobs of any kind, since clients may not have fetched their values yet.
     """
-    excess = len(oldest_first) - most
-    if excess <= 0:
+    if len(oldest_first) <= most:
         return []
-    older = oldest_first[: excess + most // 2]
-    return sorted(older, key=lambda job: (job.id in ended.with_files, job.id in ended.lasting))[:excess]
+    by_user = _by_user(oldest_first)
+    held = {user: len(jobs) for user, jobs in by_user.items()}
+    going: list[Job] = []
+    for user, lost in Counter(fair_losses(held, lambda user: repeat((user, 1)), len(oldest_first) - most)).items():
+        older = by_user[user][: lost + (held[user] - lost) // 2]
+        going += sorted(older, key=lambda job: (job.id in ended.with_files, job.id in ended.lasting))[:lost]
+    return going
 
 
 def _largest_beyond(jobs: list[Job], most_tasks: int) -> list[Job]:
-    """Returns the jobs to evict, largest first, so that at most `most_tasks` tasks remain.
+    """Returns the jobs to evict so that at most `most_tasks` tasks remain: the largest of the user who has the most.
 
     Evicting by age would let one huge map push out every older job, and then be evicted itself.
     """
-    excess = sum(job.total for job in jobs) - most_tasks
-    going = []
-    for job in sorted(jobs, key=lambda job: -job.total) if excess > 0 else ():
-        going.append(job)
-        excess -= job.total
-        if excess <= 0:
-            break
-    return going
+    by_user = _by_user(jobs)
+    held = {user: sum(job.total for job in own) for user, own in by_user.items()}
+
+    def largest_first(user: str) -> Iterator[tuple[Job, int]]:
+        return ((job, job.total) for job in sorted(by_user[user], key=lambda job: -job.total))
+
+    return list(fair_losses(held, largest_first, sum(held.values()) - most_tasks))
+
+
+def _by_user(jobs: list[Job]) -> dict[str, list[Job]]:
+    by_user: dict[str, list[Job]] = {}
+    for job in jobs:
+        by_user.setdefault(job.spec.user, []).append(job)
+    return by_user

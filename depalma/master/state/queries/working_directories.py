@@ -21,14 +21,13 @@ def directories_of(job: Job) -> Generator[None, None, JobDirectories]:
     first: dict[str, LeftoverFiles] = {}
     first_killed: dict[str, str] = {}
     tasks = tasks_with_killed = 0
-    has_outputs = False
-    for start in range(0, job.done.rows if submit_dir or job.done.has_directories or job.spec.outputs else 0, _ROWS):
+    for start in range(0, job.done.rows if submit_dir or job.done.has_directories else 0, _ROWS):
         for index, outcome, _, _ in job.done.attempts(start, start + _ROWS):
-            has_outputs |= outcome.outputs is not None
             has_run = outcome.exit_code is not None or outcome.signal is not None
             if submit_dir and has_run and not (outcome.directory and outcome.directory.in_submit_dir):
                 hosts.add(outcome.host)
-            if not job.removed and (left := left_files(outcome.directory)) and left.names:
+            is_all_stored = outcome.outputs is not None and not job.spec.outputs
+            if not (job.removed or is_all_stored) and (left := left_files(outcome.directory)) and left.names:
                 tasks += 1
                 if tasks <= _NAMED:
                     first[f"{job.id}.{index}"] = left
@@ -46,7 +45,7 @@ def directories_of(job: Job) -> Generator[None, None, JobDirectories]:
         first,
         tasks_with_killed,
         first_killed,
-        has_outputs=has_outputs and not job.removed,
+        has_outputs=job.done.has_outputs and not job.removed,
         has_checkpoint=has_checkpoint and not job.removed,
         script=script_path(job.spec.slurm_script) if job.spec.slurm_script else "",
     )

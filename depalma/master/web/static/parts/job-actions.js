@@ -96,9 +96,14 @@ export function toggleKeeping({ id, asked }) {
     verb,
     about: isKept
       ? "Its results may then be deleted like those of any other job of its age."
-      : "Its outputs, checkpoint and code stay until you remove them, and count towards its user's quota.",
+      : "Its outputs, or else all files that its tasks leave, stay with its checkpoint and code until you remove them. They count towards its user's quota.",
     command: () => ctl("set", id, flags({ keep: !isKept, "no-keep": isKept })),
-    run: () => setJob(id, { changes: { keep: !isKept } }),
+    async run() {
+      const ask = () => post("/v1/jobs/set", { jobs: [id], changes: { keep: !isKept } });
+      let answer = await ask();
+      while (answer.storing?.length) answer = await ask();
+      return outcomeOf("set", [id], answer);
+    },
   };
 }
 

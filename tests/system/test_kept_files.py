@@ -1,0 +1,123 @@
+"""`--keep` stores the files that tasks leave, whenever it is set, so that they outlive their host."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from depalma import Client, LocalCluster
+from depalma.errors import Rejected
+from tests.system.calm import START_S, STEADY
+
+Call = Callable[..., Any]
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture(scope="module")
+def cluster(start_cluster: Callable[..., LocalCluster]) -> Iterator[LocalCluster]:
+    with start_cluster(masters=3, agents=3, slots=2, settings=STEADY, start_s=START_S) as made:
+        yield made
+
+
+def shell(client: Client, line: str, **options: Any) -> Any:
+    return client.command(["sh", "-c", line], **{"on_host": "h1", **options})
+
+
+def remove_left_files(cluster: LocalCluster, job: int) -> None:
+    for directory in Path(cluster.directory).glob(f"*/output/{job}/*.files"):
+        shutil.rmtree(directory)
+
+
+def files_in(directory: Path) -> dict[str, str]:
+    return {str(path.relative_to(directory)): path.read_text() for path in directory.rglob("*") if path.is_file()}
+
+
+def stays(client: Client, job: Any) -> dict[str, str]:
+    return {one.things: one.how_long for one in client.job(job.id).view().lifetimes}
+
+
+def test_a_task_has_stored_its_files_when_it_succeeds(client: Client, tmp_path: Path, wait_until: Call) -> None:
+    early = shell(client, "echo 1 >model", keep=True)
+    queued = shell(client, "echo 1 >model", hold=True)
+    running = shell(client, f"echo 1 >model; until [ -e {tmp_path}/go ]; do sleep 0.05; done")
+    wait_until(lambda: running.view().state, lambda state: state == "running")
+    client.set_jobs(queued, running, keep=True)
+    client.release(queued)
+    (tmp_path / "go").touch()
+
+    for job in (early, queued, running):
+        assert job.wait(60).state == "succeeded"
+        if job is running:  # Its host may have heard of `keep` too late, and then the leader stores the files.
+            wait_until(lambda: stays(client, running), lambda things: "outputs" in things)
+        assert stays(client, job).keys() == {"outputs", "logs"}
+        assert files_in(job.outputs(tmp_path / str(job.id))) == {"model": "1\n"}
+
+
+def test_keeping_an_ended_job_stores_the_files_of_each_task(
+    cluster: LocalCluster, client: Client, ctl: Call, tmp_path: Path
+) -> None:
+    line = 'echo "$DEPALMA_TASK_INDEX" >model; echo w >ckpt/w'
+    job = shell(client, line, array=3, checkpoint="ckpt", on_host="").wait(60)
+    assert "warning" not in ctl("set", str(job.id), "--keep").stderr
+    remove_left_files(cluster, job.id)
+
+    expected = {
+        f"{task}/{name}": text for task in range(3) for name, text in (("model", f"{task}\n"), ("ckpt/w", "w\n"))
+    }
+    ctl("result", str(job.id), "--output", str(tmp_path / "got"))
+    client.add_data("models", f"job:{job.id}")
+    assert files_in(tmp_path / "got") == files_in(client.get_data("models", tmp_path / "data")) == expected
+    reader = shell(client, "cat in/2/model", inputs=[f"job:{job.id}=in"], keep=True).wait(60)
+    assert reader.logs() == "2\n"
+    client.set_jobs(job, keep=False)
+    assert f"as long as job {reader.id} is kept" in ctl("show", str(job.id)).stdout
+
+
+def test_named_outputs_are_all_that_is_stored(client: Client) -> None:
+    job = shell(client, "echo 1 >model; echo 2 >litter", outputs=["model"], keep=True).wait(60)
+    assert stays(client, job).keys() == {"outputs", "left files, logs"}
+
+
+def test_files_that_cannot_be_kept_fail_clearly(cluster: LocalCluster, client: Client) -> None:
+    gone = shell(client, "echo 1 >model").wait(60)
+    remove_left_files(cluster, gone.id)
+    with pytest.raises(Rejected, match=f"job {gone.id} is kept, but .* have been removed") as refusal:
+        client.set_jobs(gone, keep=True)
+    assert refusal.value.code == "files_not_stored"
+    assert stays(client, gone)["left files"].startswith("not kept")
+
+    linked = shell(client, "ln -s /etc/passwd out", keep=True).wait(60)
+    assert linked.state == "failed"
+    assert "name the files that you need with --output" in linked.view().reason
+
+
+def test_a_host_is_not_removed_before_the_files_of_kept_jobs_are_stored(
+    cluster: LocalCluster, client: Client, ctl: Call, tmp_path: Path, wait_until: Call
+) -> None:
+    failed = shell(client, "echo 1 >model; exit 1", keep=True, on_host="h3").wait(60)
+    wait_until(lambda: stays(client, failed), lambda things: "outputs" in things)
+    late, gone = (shell(client, "echo 2 >model", on_host="h3").wait(60) for _ in range(2))
+    remove_left_files(cluster, gone.id)
+    cluster.kill("h3", signal.SIGTERM)
+    with pytest.raises(Rejected, match="h3, which has them, does not answer"):
+        client.set_jobs(late, gone, keep=True)
+    assert "files of kept jobs that are not stored" in ctl("host", "remove", "h3", code=None).stderr
+
+    cluster.restart("h3")
+    wait_until(lambda: client.host("h3").state, lambda state: state == "up")
+    leader = cluster.leader()
+    cluster.kill(leader)  # The next one finds by itself what is left to do.
+    wait_until(lambda: stays(client, late), lambda things: "outputs" in things)
+    cluster.restart(leader)
+    ctl("host", "drain", "h3", "--wait")
+    ctl("host", "remove", "h3")
+
+    with pytest.warns(UserWarning, match="has not succeeded"):
+        assert files_in(failed.outputs(tmp_path / "failed")) == {"model": "1\n"}
+    assert files_in(late.outputs(tmp_path / "late", everything=True)) == {"model": "2\n"}
