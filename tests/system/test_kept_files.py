@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import shutil
 import signal
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -121,3 +123,18 @@ def test_a_host_is_not_removed_before_the_files_of_kept_jobs_are_stored(
     with pytest.warns(UserWarning, match="has not succeeded"):
         assert files_in(failed.outputs(tmp_path / "failed")) == {"model": "1\n"}
     assert files_in(late.outputs(tmp_path / "late", everything=True)) == {"model": "2\n"}
+
+
+def test_a_full_store_is_named_and_a_backup_has_what_fitted(fresh_cluster: Call, tmp_path: Path) -> None:
+    settings = {**STEADY, "master_data_bytes": 7 * 2**20, "host_data_bytes": 7 * 2**20, "backup_every_s": 0}
+    cluster = fresh_cluster(masters=1, agents=2, slots=1, settings=settings)
+    with cluster.client() as client:
+        small, large = (shell(client, f"head -c {size}M /dev/urandom >model").wait(60) for size in (3, 12))
+        client.set_jobs(small, keep=True)
+        with pytest.raises(Rejected, match=f"job {large.id} is kept, but .* cannot be stored"):
+            client.set_jobs(large, keep=True)
+        assert (large.outputs(tmp_path / "large") / "model").stat().st_size == 12 * 2**20
+    (tmp_path / "backup").mkdir()
+    words = ["--masters", cluster.masters[0], "--token-file", str(cluster.token_file), "snapshot", "save", "--blobs"]
+    subprocess.run([sys.executable, "-m", "depalma.ctl", *words, str(tmp_path / "backup/state")], check=True)
+    assert sum(path.stat().st_size for path in (tmp_path / "backup").rglob("*") if path.is_file()) > 3 * 2**20

@@ -202,7 +202,7 @@ def test_tags_of_commands_stay():
         "task.assign", "task.assign_gang", "task.await_room",
         "task.cancel", "task.checkpoint", "task.extend_leases", "task.fail_queued", "task.finish", "task.lose",
         "task.prune", "task.reach_rungs", "task.recompute", "task.requeue", "task.reuse", "task.start",
-        "task.visit", "time.pass",
+        "task.store_left_files", "task.visit", "time.pass",
         "user.add", "user.note_uses", "user.remove", "user.revoke", "user.set", "user.sign_in", "user.sign_out",
         "user.token",
         "webhook.add", "webhook.deliver", "webhook.remove", "webhook.replay", "webhook.set", "webhook.test",

@@ -270,6 +270,7 @@ NEVER_REFUSED: frozenset[type[Any]] = frozenset(
 
 #: What makes each kind of event that no accepted command above makes at once; the last command does.
 EVENTS: dict[str, tuple[Maker, ...]] = {
+    "job.expired": (lambda b: c.SetJobs("", (3,), b.now, changes=JobChanges(keep=False)), ACCEPTED[c.ForgetJobs]),
     "code.caught_up": (ACCEPTED[c.LagCode], ACCEPTED[c.AckCode]),
     "host.making_way": (
         lambda b: c.NoteOwner("h1", "h1-1", "input", "lowered", False, b.now),
