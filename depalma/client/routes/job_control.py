@@ -50,11 +50,11 @@ def change(action: str, jobs: Sequence[int], fields: Mapping[str, object] = {}) 
     body = {"jobs": jobs, "by": login_name(), **{name: value for name, value in fields.items() if value is not None}}
     changes = fields.get("changes")
     waits_s = _STORING_ANSWER_S if isinstance(changes, Mapping) and changes.get("keep") else 0.0
-    latest: JobsChangedJson
-    answer = latest = yield from send("POST", f"/v1/jobs/{action}", body, extra_time_s=waits_s)
-    while storing := latest.get("storing"):
+    answer: JobsChangedJson = yield from send("POST", f"/v1/jobs/{action}", body, extra_time_s=waits_s)
+    while storing := answer.pop("storing", None):
         body = {"jobs": storing, "by": login_name(), "changes": {"keep": True}}
-        latest = yield from send("POST", "/v1/jobs/set", body, extra_time_s=waits_s)
+        later: JobsChangedJson = yield from send("POST", "/v1/jobs/set", body, extra_time_s=waits_s)
+        answer["storing"] = later.get("storing", [])
     return answer
 
 

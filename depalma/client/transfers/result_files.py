@@ -192,7 +192,7 @@ def save(
     Errors: FileExistsError if a different file is in the way, without `force`; FilesMissing, after the other files were
     saved; ArchiveError, OSError, Rejected.
     """
-    asked = job and job["asked"]
+    asked = job["asked"] if job else None
     number = attempt or max((each["number"] for each in task["attempts"]), default=task["attempt"])
     is_running = number == task["attempt"] and task["state"] in ("running", "suspended")
     archives = {} if is_running else _archives_of(task, attempt)
@@ -200,7 +200,7 @@ def save(
         has_checkpoint=Part.CHECKPOINT in archives,
         has_outputs=Part.OUTPUTS in archives,
         has_left=not is_running and (yield from _has_left_files(task, number, attempt)),
-        everything=everything or bool(asked and not asked["outputs"]),  # What `keep` has stored was not named.
+        everything=everything or bool(asked and not asked.get("outputs")),  # What `keep` has stored was not named.
     )
     if not (parts or is_running):
         return False
@@ -218,7 +218,7 @@ def save(
                 if not (is_there or archives):
                     return False
             else:
-                place = next_part / place_of(part, asked["checkpoint"] if asked else "")
+                place = next_part / place_of(part, asked.get("checkpoint", "") if asked else "")
                 partial = workplace.with_name(f"{workplace.name}.{part.name.lower()}.partial")
                 yield from fetch_archive(archives[part], place, progress, partial=partial)
             merging.add_newer(next_part, fetched)

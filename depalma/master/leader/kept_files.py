@@ -98,8 +98,9 @@ class KeptFiles:
 
     def _stop(self, job_id: int) -> None:
         if work := self._works.pop(job_id, None):
-            for pending in filter(None, (work.task, work.next_try)):
-                pending.cancel()
+            for pending in (work.task, work.next_try):
+                if pending is not None:
+                    pending.cancel()
 
     async def _store_all(self, job: Job, work: _Work) -> None:
         """Stores the files of the tasks that have not been examined, including those that end meanwhile."""

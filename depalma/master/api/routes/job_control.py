@@ -240,9 +240,10 @@ async def _done(api: Api, request: web.Request, action: str, command: _Command) 
     if (answer := await previewed(api, request, lambda: _preview(api, action, command), action)) is not None:
         return answer
     applied = await api.execute(command)
-    answer = await _outcome(api, action, command, applied)
-    cancelled = JobsCancelled(answer.changed, answer.not_done) if action == "cancel" else None
-    return api.reply(request, cancelled or answer, version=applied.version)
+    done = await _outcome(api, action, command, applied)
+    if action == "cancel":
+        return api.reply(request, JobsCancelled(done.changed, done.not_done), version=applied.version)
+    return api.reply(request, done, version=applied.version)
 
 
 async def _outcome(api: Api, action: str, command: _Command, applied: Applied) -> JobsChanged:
