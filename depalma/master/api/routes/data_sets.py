@@ -90,7 +90,7 @@ async def _add(api: Api, request: web.Request, wanted: DataSetToAdd) -> Applied:
     user = await _owner_to_change(api, wanted.name)
     command = AddDataSet(
         idempotency_key(request), wanted.name, user, wanted.tree, wanted.files, wanted.size_bytes, now(),
-        _name_of_caller(api), wanted.force,
+        _name_of_caller(api), wanted.force or None,
     )  # fmt: skip
     wrong = data_set_problem(command)
     if wrong is not None:

@@ -19,7 +19,8 @@ class AddDataSet(LogCommand, frozen=True, tag="data.add"):
     size_bytes: int
     at: float
     by: str = ""  #: the caller's name, or with the shared token the login
-    force: bool = False  #: it may replace the data set of somebody else
+    #: It may replace the data set of somebody else. The audit log would show False, also for entries of old logs.
+    force: bool | None = None
 
 
 class SetDataSet(LogCommand, frozen=True, tag="data.set"):
