@@ -18,6 +18,9 @@ class AddDataSet(LogCommand, frozen=True, tag="data.add"):
     files: int
     size_bytes: int
     at: float
+    by: str = ""  #: the caller's name, or with the shared token the login
+    #: It may replace the data set of somebody else. The audit log would show False, also for entries of old logs.
+    force: bool | None = None
 
 
 class SetDataSet(LogCommand, frozen=True, tag="data.set"):
