@@ -149,8 +149,8 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     #: docs/operations/certificates.md
     api_tls: str | bool = "auto"
     run_as: str = "agent"  #: `agent` or `person`: under whose account tasks run; see docs/operations/isolation.md
-    #: directories in the home of the agent's account that users' tasks may use, and any that tasks in an image are to
-    #: see. Each begins with `/` or `~/`
+    #: directories in the home of the agent's account or in the host's `/tmp`, `/var/tmp` or `/dev/shm` that users'
+    #: tasks may use, and any that tasks in an image are to see. Each begins with `/` or `~/`
     shared_folders: tuple[str, ...] = ()
     smtp: str = ""  #: `HOST` or `HOST:PORT` of the server that takes mail about jobs; empty = no mail
     smtp_tls: bool = True  #: whether mail needs STARTTLS and a valid certificate; otherwise it goes in plain text

@@ -26,7 +26,7 @@ from depalma.errors import Rejected
 from depalma.model.software.images import IMAGE_COMMAND
 from tests.support.images import Layout, member, missing_programs, run, run_with_crun
 from tests.support.seeds import SEED
-from tests.system.one_master import small_cluster  # noqa: F401
+from tests.system.calm import CALM, START_S
 
 pytestmark = [
     pytest.mark.skipif(os.getuid() != 0, reason="crun needs root"),
@@ -67,6 +67,15 @@ FILES = (
     member("etc/group", b"root:x:0:\napp:x:1000:\n"),
 )
 MakeImage = Callable[..., str]
+
+
+@pytest.fixture(scope="module")
+def cluster(start_cluster):
+    """Its images see no directory of the tests unless a job brings it."""
+    settings = CALM | {"shared_folders": []}
+    made = start_cluster(masters=1, agents=1, slots=2, settings=settings, start_s=START_S)
+    yield made
+    assert made.stop() == []
 
 
 @pytest.fixture(scope="module")

@@ -30,6 +30,20 @@ def test_cron_on_the_command_line(ctl: Ctl, value: Callable[..., Any], client: C
 
 
 @pytest.mark.long
+def test_a_schedule_that_needs_a_person_says_so(fresh_cluster: Callable[..., LocalCluster], ctl: Ctl) -> None:
+    cluster = fresh_cluster(masters=1, agents=1)
+    admin = {"DEPALMA_MASTERS": cluster.masters[0], "DEPALMA_TOKEN_FILE": cluster.token_file}
+    token = ctl("user", "add", "ann", env=admin).stdout.strip()
+    with Client(cluster.masters, token=token) as ann:
+        ann.add_schedule("nightly", "@daily", ["true"])
+    ctl("user", "set", "ann", "--role", "viewer", env=admin)
+
+    for words in (("cron", "ls"), ("cron", "show", "nightly"), ("doctor",)):
+        done = ctl(*words, env=admin, code=None)
+        assert "skips its runs: ann may no longer submit" in " ".join((done.stdout + done.stderr).split())
+
+
+@pytest.mark.long
 @pytest.mark.timeout(240)
 def test_one_job_a_tick_across_fail_overs(
     fresh_cluster: Callable[..., LocalCluster], tmp_path: Path, wait_until: WaitUntil

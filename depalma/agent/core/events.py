@@ -315,11 +315,11 @@ class LocalJob:
         return self.attempt_count > 0 or any(job.attempt_count for job in self.alternatives.values())
 
     def follow(self, template: JobTemplate) -> None:
-        """Adopts a newer revision of the template. Attempts here get its time limit, but keep their resources."""
+        """Adopts a newer revision of the template. Attempts here get its time limit and `keep`, but no resources."""
         if template.revision > self.template.revision:
             self.template = template
             for job in (self, *self.alternatives.values()):
-                job.spec = replace(job.spec, timeout_s=template.spec.timeout_s)
+                job.spec = replace(job.spec, timeout_s=template.spec.timeout_s, keep=template.spec.keep)
 
     def as_alternative(self, number: int) -> LocalJob:
         """Returns the job with the resources of one of the alternative requests that it lists; 0 is its main request.

@@ -274,14 +274,6 @@ class ControlGroups:
 
     # ------------------------------------------------------------ everything
 
-    def lower(self, lowered: bool) -> None:
-        """Gives all tasks a tenth of the usual CPU weight, or restores it. Without cgroup v2 this does nothing.
-
-        The weight is no lower because the monitor is in the same group, and has deadlines to keep.
-        """
-        if self._v2:
-            _write(f"{self._v2}/cpu.weight", "10" if lowered else "100")
-
     def kill_all(self) -> None:
         """Kills everything in the groups except the calling process, at one moment."""
         if self._borrower or not self._v2 or not _write(f"{self._v2}/outside/cgroup.procs", "0"):

@@ -389,7 +389,9 @@ class MonitorRouter(MonitorLink):
 def _explained(end: ProcessExit) -> ProcessExit:
     """Adds a likely cause to the end of a process that could not start because of a path."""
     if end.status == _CANNOT_START and end.error.startswith(("working directory", "/")):
-        return end._replace(error=f"{end.error} (the agent's home is hidden, except settings.shared_folders)")
+        return end._replace(
+            error=f"{end.error} (the agent's home and the host's /tmp are hidden, except settings.shared_folders)"
+        )
     return end
 
 

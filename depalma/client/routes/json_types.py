@@ -211,6 +211,7 @@ class CodeRowJson(TypedDict, total=False):
     added_at: float
     added_by: str
     rollback_of: int
+    withdrawn_by: int
     hosts: int
     missing: int
     absent: int
@@ -238,6 +239,7 @@ class CodeViewJson(TypedDict, total=False):
     lagging: dict[str, str]
     failed: dict[str, int]
     absent: dict[str, str]
+    withdrawn_by: int
 
 
 class ColumnsJson(TypedDict, total=False):
@@ -287,6 +289,7 @@ class DataSetViewJson(TypedDict, total=False):
     added_at: float
     user: str
     readers: list[str]
+    login: str
     hosts: list[str]
 
 
@@ -601,6 +604,7 @@ class HostRowJson(TypedDict, total=False):
     memory_percent: int
     code_index: int
     version: str
+    python: str
 
 
 class HostStorageJson(TypedDict, total=False):
@@ -1013,6 +1017,7 @@ class JobsChangedJson(TypedDict, total=False):
     warnings: list[str]
     function_jobs: list[FunctionJobJson]
     not_done: list[str]
+    storing: list[int]
 
 
 class JobsFoundJson(TypedDict, total=False):
@@ -1479,6 +1484,7 @@ class ScheduleViewJson(TypedDict, total=False):
     entrypoint: str | None
     last_state: str
     directory: str
+    problem: str
 
 
 class ShareViewJson(TypedDict, total=False):

@@ -25,6 +25,7 @@ class HostRow(Struct, frozen=True, kw_only=True):
     memory_percent: int
     code_index: int
     version: str  #: of its agent; empty if none has connected
+    python: str = ""  #: as in `HostView`
 
 
 class HostsFound(Struct, frozen=True):

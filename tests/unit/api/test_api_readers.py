@@ -115,10 +115,26 @@ async def test_a_schedule_skips_its_runs_while_its_data_set_is_closed(lab: Lab) 
         return master.apply(replace(tick_of(schedule, schedule.next_at), is_private=is_private)).value is not None
 
     assert (runs(), runs(is_private=False)) == (False, True)
+    assert "bob is not among the readers" in (await lab("vic", "GET /v1/schedules/t"))["problem"]
     await lab("ann", "PATCH /v1/data/cohort", {"readers": ["bob"]})
+    assert not (await lab("vic", "GET /v1/schedules/t"))["problem"]
     assert runs()
     master.apply(c.RemoveDataSet("", "cohort", "ann", at))
     assert not runs()
+
+
+async def test_a_schedule_behind_a_held_job_is_an_alert(lab: Lab) -> None:
+    async def alerts() -> list[str]:
+        return [one["text"] for one in (await lab("ann", "GET /v1/alerts"))["alerts"] if one["about"] == "schedules"]
+
+    await lab("ann", "POST /v1/schedules", {"name": "t", "cron": "@daily", "job": JOB, "overlap": "skip"}, 201)
+    schedule = lab.bench.master.state.schedules["t"]
+    job = lab.bench.master.apply(tick_of(schedule, schedule.next_at)).value
+    assert await alerts() == []
+
+    await lab("ann", "POST /v1/jobs/hold", {"jobs": [job]})
+    assert await alerts() == ["Schedule t will not run until somebody acts."]
+    assert f"{job}, is held" in (await lab("ann", "GET /v1/schedules/t"))["problem"]
 
 
 async def test_without_users_tasks_read_all_jobs(bench) -> None:

@@ -18,6 +18,7 @@ from depalma import __version__
 from depalma.client.routes import code as code_routes
 from depalma.client.routes import hosts as host_routes
 from depalma.client.routes import masters as master_routes
+from depalma.client.routes import schedules as schedule_routes
 from depalma.client.routes import users as user_routes
 from depalma.ctl import failures
 from depalma.ctl.command import command
@@ -26,6 +27,8 @@ from depalma.ctl.commands.diagnosis.doctor_storage import backup_findings, stora
 from depalma.ctl.commands.diagnosis.doctor_trust import trust_findings
 from depalma.ctl.commands.diagnosis.version import Releases, fetch_releases, releases_in_words
 from depalma.ctl.commands.machines.gpus import gpu_findings
+from depalma.ctl.commands.machines.hosts import python_differences
+from depalma.ctl.commands.submission.cron import schedule_problems
 from depalma.ctl.render.output import Column, Row, show_rows
 from depalma.ctl.render.text_format import count, listed
 from depalma.ctl.session import CliSession
@@ -100,6 +103,7 @@ def _findings(session: CliSession) -> Iterator[Finding]:
     yield from _guarded("hosts", _hosts, session)
     yield from _guarded("code", _code, session)
     yield from _guarded("gpus", gpu_findings, session)
+    yield from _guarded("schedules", _schedules, session)
     yield from _guarded("data", storage_findings, session)
     yield from _guarded("certificates", trust_findings, session)
 
@@ -195,6 +199,7 @@ def _hosts(session: CliSession) -> Iterator[Finding]:
         status, effect = ("fail", "; it gets no work") if host["failed_check"] else ("warn", "")
         for problem in host["problems"]:
             yield Finding(status, "health", f"{host['name']}: {problem['text']}{effect}")
+    yield from (Finding("warn", "python", line) for line in python_differences(hosts))
     is_local = all(urlsplit(url).hostname in _LOOPBACK for url in session.connection.masters)
     is_local = is_local and all(host["address"] in _LOOPBACK for host in hosts if host["address"])
     yield from _image_findings(hosts)
@@ -245,6 +250,12 @@ def _code(session: CliSession) -> Iterator[Finding]:
     yield Finding(
         "warn" if lagging else "ok", "code", detail + (f"; behind: {listed(lagging, limit=10)}" if lagging else "")
     )
+
+
+def _schedules(session: CliSession) -> Iterator[Finding]:
+    """Yields a warning for each schedule that skips its runs until a person acts."""
+    for line in schedule_problems(session.run(schedule_routes.schedules())):
+        yield Finding("warn", "schedules", line)
 
 
 def version_findings(releases: Releases) -> Iterator[Finding]:

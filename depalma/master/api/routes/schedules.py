@@ -17,7 +17,7 @@ from depalma.master.api.schemas import Empty
 from depalma.master.api.submission import prepare_spec
 from depalma.master.leader.timers import zone_of
 from depalma.master.state.commands import AddSchedule, RemoveSchedule
-from depalma.master.state.handlers.schedules import schedule_problem
+from depalma.master.state.handlers.schedules import schedule_obstacle, schedule_problem
 from depalma.master.state.queries.views import command_of
 from depalma.model import JobSpec, ScheduleView
 from depalma.model.data.submit_directory import statement_of
@@ -122,6 +122,7 @@ def _view(api: Api, request: web.Request, schedule: Schedule) -> ScheduleView:
         entrypoint=schedule.spec.entrypoint,
         last_state=last.state() if last else "",
         directory=statement_of(schedule.spec),
+        problem=schedule_obstacle(api.state, schedule, is_private=api.services.config.settings.others == "list"),
     )
 
 

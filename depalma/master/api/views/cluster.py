@@ -65,6 +65,7 @@ def _row(api: Api, host: Host) -> HostRow:
         memory_percent=round(load.memory_percent),
         code_index=host.code_index,
         version=host.facts.version if host.facts else "",
+        python=host.facts.python if host.facts else "",
     )
 
 

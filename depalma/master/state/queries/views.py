@@ -415,11 +415,19 @@ def is_awaited(host: Host) -> bool:
     return host.state not in ("down", "lost") and not (host.lag is not None and host.lag.kicked)
 
 
-def code_view(state: ClusterState, entry: CodeEntry) -> CodeView:
-    """Returns the view of an entry of the code log, with the hosts that have acknowledged it and those that
-    have not."""
+def code_view(state: ClusterState, entry: CodeEntry, withdrawn_by: int = 0) -> CodeView:
+    """Returns the view of an entry of the code log, with the hosts that have acknowledged it and those that have not.
+
+    No host lacks an entry that a rollback has withdrawn, and only those have it that had applied it by then.
+    """
     hosts = sorted(state.hosts.values(), key=lambda host: host.name)
-    behind = [host for host in hosts if host.code_index < entry.index]
+    behind = [host for host in hosts if host.code_index < entry.index and not withdrawn_by]
+    holders = [host for host in hosts if host.code_index >= entry.index]
+    if withdrawn_by:
+        holders = [host for host in holders if entry.index in host.acknowledgements]
+    # A rollback is what brings back the hosts that were kicked out.
+    missing = [host.name for host in behind if is_awaited(host) or (entry.is_rollback and host.state == "up")]
+    runs = {host.name: host.runs.get(entry.index) for host in (hosts if withdrawn_by else behind)}
     return CodeView(
         index=entry.index,
         name=entry.name,
@@ -428,13 +436,14 @@ def code_view(state: ClusterState, entry: CodeEntry) -> CodeView:
         size=entry.size_bytes,
         added_at=entry.added_at,
         added_by=entry.added_by,
-        acknowledged=tuple(host.name for host in hosts if host.code_index >= entry.index),
-        missing=tuple(host.name for host in behind if is_awaited(host)),
+        acknowledged=tuple(host.name for host in holders),
+        missing=tuple(missing),
         requirements=entry.requirements,
         rollback_of=entry.rollback_of,
         argv=entry.argv,
         timeout_s=entry.timeout_s,
         lagging={host.name: host.lag.reason for host in behind if host.lag is not None},
-        absent={host.name: host.shown_state for host in behind if not is_awaited(host)},
-        failed={host.name: host.runs[entry.index].exit_code for host in behind if entry.index in host.runs},
+        absent={host.name: host.shown_state for host in behind if host.name not in missing},
+        failed={name: run.exit_code for name, run in runs.items() if run is not None and run.exit_code},
+        withdrawn_by=withdrawn_by,
     )

@@ -18,7 +18,7 @@ from depalma.master.state.steps import at_once
 from depalma.model import JobSpec
 from depalma.model.data.checkpoints import Restore
 from depalma.model.jobs import trees_of
-from depalma.model.software.code_tree import COMMAND
+from depalma.model.software.code_tree import ARCHIVE_KINDS
 
 #: The version (which fences are made of) and the numbers of events jump by so much for each round of job ids: more
 #: than a cluster does in years.
@@ -90,7 +90,7 @@ def blobs_of(state: ClusterState) -> set[str]:
 
 def blobs_of_code(state: ClusterState) -> set[str]:
     """Returns the digests of the blobs that the code log names."""
-    found = {entry.blob for entry in state.code if entry.kind != COMMAND}
+    found = {entry.blob for entry in state.code if entry.kind in ARCHIVE_KINDS}
     found.update(entry.requirements for entry in state.code if entry.requirements)
     return found
 

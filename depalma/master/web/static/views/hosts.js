@@ -27,6 +27,7 @@ const COLUMNS = [
   { title: "Groups", class: "minor", cell: (host) => tags(host.groups) },
   { title: "User", class: "minor muted", cell: (host) => host.person },
   { title: "Version", class: "minor muted", cell: (host) => host.version },
+  { title: "Python", class: "minor muted", cell: (host) => host.python },
   { title: "Note", class: "fill minor muted", cell: (host) => html`<span title=${host.reason}>${host.reason}</span>` },
 ];
 
