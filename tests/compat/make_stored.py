@@ -3,7 +3,7 @@
     python -m tests.compat.make_stored NAME
 
 makes `tests/compat/stored/NAME` (see README.md). Real masters and agents of this release run below SCRATCH, so that
-no path of this machine is in the files. Takes some two minutes: a schedule has to tick.
+no path of this machine is in the files. Takes some minutes: schedules have to tick.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 from depalma import Client
 from tests.compat.answers import FINAL, ON_ITS_HOST, read_all, read_output
@@ -104,6 +105,25 @@ cd "$0"
 head -n 1 sparse; stat -c %s sparse; stat -c '%h %s' second; cat "$(printf 'odd\377')"
 """
 GREETS = '#!/bin/sh\necho "hello, $1"\n'
+#: Trial 0 is the best, and ends. The others fall behind it, save, and wait until they are pruned.
+TRIAL = """
+echo $DEPALMA_TASK_INDEX >ckpt/trial
+echo progress=0.4 loss=$DEPALMA_TASK_INDEX >&3
+test $DEPALMA_TASK_INDEX = 0 || exec sleep 600
+"""
+#: It never commits, so the version that it resumes from is made when the cluster stops it.
+IS_STOPPED = """
+test $DEPALMA_ATTEMPT = 1 || exec cat ckpt/state rows
+echo state >ckpt/state; echo row >rows; echo loss=0.5 >&3; echo saved
+exec sleep 600
+"""
+#: Each host of the job writes a file of the checkpoint, and finds both in its second attempt.
+SAVES_RANKS = """
+test $DEPALMA_ATTEMPT = 1 || exec cat ckpt/0 ckpt/1
+echo rank $RANK >ckpt/$RANK
+depalmactl checkpoint
+test $RANK = 1
+"""
 SLURM_SCRIPT = '#!/bin/sh\n#SBATCH --export=NONE\n#SBATCH --output=/dev/stdout\necho "$SLURM_JOB_NAME $1"\n'
 
 
@@ -123,8 +143,9 @@ def write_cluster_file(directory: Path, **settings: object) -> None:
 def private_index() -> Iterator[None]:
     """Points uv to an index that needs a login, so that its packages travel with the jobs."""
     with package_index(SCRATCH / "index", private=True) as url:
-        os.environ |= uv_variables(url.replace("//", f"//ann:{PASSWORD}@"), SCRATCH / "cache")
-        yield
+        variables = uv_variables(url.replace("//", f"//ann:{PASSWORD}@"), SCRATCH / "cache")
+        with patch.dict(os.environ, variables):  # If they stayed, executors would store this machine's PATH.
+            yield
 
 
 class Maker:
@@ -201,8 +222,21 @@ class Maker:
         self.post("/v1/schedules", name="leap", cron="0 3 29 2 *", zone="Europe/Berlin", job={**once, "tags": ["db"]},
                   catch_up="none", overlap="skip", by="bob")  # fmt: skip
 
+    def skipping_schedule(self) -> None:
+        """A schedule with three ticks. The job of the first never gets a host, so the other two are skipped."""
+        first_s = time.time() + 62
+        while time.gmtime(first_s).tm_min > 57:  # All three lie within one hour.
+            first_s += 60
+        at = time.gmtime(first_s)
+        cron = f"{at.tm_min}-{at.tm_min + 2} {at.tm_hour} {at.tm_mday} {at.tm_mon} *"
+        stuck = {"kind": "command", "argv": ["true"], "user": "ada", "on_host": "h3"}
+        self.post("/v1/schedules", name="skips", cron=cron, job=stuck, catch_up="none", overlap="skip", by="ada")
+
     def code(self) -> None:
-        """Two versions of a package, the second with requirements; a command on every host; and back."""
+        """Two versions of a package, the second with requirements; a command; and a rollback over both.
+
+        h1 and h2 have run the command, and h3 has not.
+        """
         package, requirements = SCRATCH / "words", SCRATCH / "requirements.txt"
         package.mkdir()
         requirements.write_text("needs-no-index; python_version < '3'\n")
@@ -210,6 +244,7 @@ class Maker:
             (package / "__init__.py").write_text(PACKAGE[version])
             self.cluster.ctl("code", "add", str(package), *options, "--wait", "90")
         self.cluster.ctl("code", "run", "--", "sh", "-c", "echo set up")
+        wait_until(lambda: [self.cluster.get(f"/v1/hosts/{host}")["code_index"] for host in AGENTS] == [3, 3])
         self.cluster.ctl("code", "rollback", "1")
 
     def finished(self) -> None:
@@ -441,6 +476,64 @@ class Maker:
         stored = self.client.put("word " * 3_000)
         self.client.map("words:count", [stored, *["many words " * 40] * 30], name="attached-in-blob", hold=True)
 
+    def reuse(self) -> None:
+        """A task that has run, one that has taken its result, and a held one that will."""
+        options = {"outputs": ["attempt"], "reuse": True}
+        argv = ["sh", "-c", "echo computed in job $DEPALMA_JOB_ID | tee attempt"]
+        first, second = (self.client.command(argv, name=name, **options).wait(60) for name in ("computes", "reuses"))
+        assert second.logs() == f"computed in job {first.id}\n"
+        self.client.command(argv, name="held-reuses", hold=True, **options)
+
+    def task_for_each_file(self) -> None:
+        """Maps over the files of a job, of a job that has yet to run, and of the user's machine."""
+        split = ["sh", "-c", "mkdir shards; echo one >shards/a.txt; echo two >shards/b.txt"]
+        for prefix, hold in (("", False), ("held-", True)):
+            source = self.client.command(split, name=f"{prefix}splits", outputs=["shards"], hold=hold)
+            each = self.client.command(["cat", "{}"], name=f"{prefix}each-file", each_file=f"job:{source.id}/shards/*")
+            assert hold or each.wait(60).state == "succeeded"
+        write(SCRATCH / "own", {"a.txt": "one\n", "b.txt": "two\n"})
+        files = ("own/a.txt", "own/b.txt")
+        self.cluster.ctl("map", "--name", "held-own-files", "--hold", "--input", "{}", "cat {}", ":::", *files)
+
+    def pruning(self) -> None:
+        """A sweep whose masters have pruned two trials, and a task that its user has pruned."""
+        options = {"array": 3, "max_running": 1, "checkpoint": "ckpt", "prune": "loss"}
+        sweep = self.client.command(["sh", "-c", TRIAL], name="pruned", **options).wait(120)
+        assert [task.state for task in sweep.tasks()] == ["succeeded", "pruned", "pruned"]
+        stopped = self.job("sleep", "600", name="pruned-by-hand")
+        wait_until(lambda: self.cluster.get(f"/v1/jobs/{stopped}")["started_at"])
+        self.client.prune_tasks(f"{stopped}.0")
+        self.until(stopped, "succeeded")
+
+    def checkpoint_origins(self) -> None:
+        """Versions that a signal and an interval have made, and one with the files of two ranks."""
+        stopped = self.client.command(["sh", "-c", IS_STOPPED], name="saved-by-signal", checkpoint="ckpt",
+                                      outputs=["rows"])  # fmt: skip
+        timed = self.client.command(["sh", "-c", IS_STOPPED], name="saved-by-interval", checkpoint="ckpt",
+                                    outputs=["rows"], checkpoint_every_s=10)  # fmt: skip
+        wait_until(lambda: stopped.logs() and timed.tasks()[0].checkpoint)
+        for job, origin in ((stopped, "signal"), (timed, "interval")):
+            job.cancel()
+            wait_until(lambda job=job: job.wait(60).tasks()[0].checkpoint)
+            assert job.tasks()[0].checkpoint.versions[0].origin == origin
+        ranks = self.client.command(["sh", "-ec", SAVES_RANKS], name="saved-by-ranks", checkpoint="ckpt", hosts=2)
+        assert ranks.wait(60).tasks()[0].checkpoint
+
+    def kept_and_removed(self) -> None:
+        """A kept job whose files have no names among its outputs, and a removed job that had variables."""
+        kept = self.client.command(["sh", "-c", "echo unnamed >model"], name="kept-unnamed", keep=True, on_host="h1")
+        assert kept.wait(60).state == "succeeded"
+        removed = self.client.command(["true"], name="removed-variables", env={"PASSWORD": "of a removed job"})
+        self.client.remove_jobs(removed.wait(60))
+
+    def readers(self) -> None:
+        """Jobs and a data set that are opened to bob, at the start or later, and a browser that has signed in."""
+        self.client.command(["echo", "for bob"], name="opened-to-bob", readers=["bob"]).wait(60)
+        later = self.client.command(["echo", "for all"], name="opened-to-all").wait(60)
+        self.client.set_jobs(later.id, readers="all")
+        self.client.set_data("images", readers=["bob"])
+        self.post("/v1/sign-ins")
+
     def waiting(self) -> None:
         """Jobs that wait: held, for another, for a time, for a host; and one whose answer is asked for again."""
         held = self.job("echo", "released", name="held", hold=True, priority=7, env={"COLOUR": "blue"})
@@ -512,6 +605,7 @@ def make(directory: Path) -> dict[str, Any]:
         wait_until(lambda: [host["state"] for host in cluster.get("/v1/hosts")["hosts"]] == ["up", "up"])
         maker = Maker(cluster)
         maker.settings()
+        maker.skipping_schedule()
         maker.code()
         leads(cluster, "m1")
         cluster.send("GET", "/v1/snapshot")  # the leader writes one; the others have none
@@ -530,12 +624,19 @@ def make(directory: Path) -> dict[str, Any]:
         maker.options_and_attachments()
         maker.futures()
         maker.training()
+        maker.reuse()
+        maker.task_for_each_file()
+        maker.pruning()
+        maker.checkpoint_origins()
+        maker.kept_and_removed()
         maker.mail()
         maker.revoked_host()
         output = read_output(cluster)
         maker.running()
         maker.waiting()
         maker.users()
+        maker.readers()
+        wait_until(lambda: cluster.get("/v1/schedules/skips")["skipped"] == 2, within_s=330.0)
         wait_until(lambda: cluster.get("/v1/schedules/ticked")["runs"] == 1, within_s=90.0)
         maker.until(cluster.get("/v1/schedules/ticked")["last_job"], *FINAL)
         expected = {"secrets": maker.secrets, "reads": read_all(cluster), "output": output}
@@ -577,7 +678,8 @@ def main(name: str) -> None:
     os.environ |= {"USER": "ada", "LOGNAME": "ada", "TZ": "UTC", "XDG_CACHE_HOME": str(SCRATCH / "cache")}
     shutil.rmtree(SCRATCH, ignore_errors=True)
     (SCRATCH / "cluster").mkdir(parents=True)
-    with alone(), contextlib.chdir(SCRATCH):  # jobs note the directory of their submission
+    # Jobs note the directory of their submission, and calls the file of their program.
+    with alone(), contextlib.chdir(SCRATCH), patch("__main__.__file__", str(SCRATCH / "make_stored.py")):
         expected = make(SCRATCH / "cluster")
     target = Path(__file__).with_name("stored") / name
     target.mkdir(parents=True, exist_ok=True)

@@ -26,7 +26,10 @@ def other(number):
     return predict(-number)
 initializer = functions.Initializer(load, [5])
 for function in (predict, other):
-    call = functools.partial(call_after, initializer, initializer._anchor, function)
+    if hasattr(initializer, "_anchor"):  # up to 0.6
+        call = functools.partial(call_after, initializer, initializer._anchor, function)
+    else:
+        call = initializer.before(function)
     pathlib.Path(function.__name__).write_bytes(functions.dumps(call))
 """
 WORKER = """

@@ -121,6 +121,12 @@ def work_goes_on(cluster: StoredCluster, expected: dict[str, Any], ids: dict[str
             held_jobs_get_what_they_asked_for(client, ids, python)
         if "held-line" in ids:
             typed_commands_and_attachments_run(client, ids, python)
+        if "reuses" in ids:
+            results_are_reused_and_files_get_their_tasks(client, ids)
+            checkpoints_of_each_origin_are_there(client, ids, cluster.folder)
+            kept = client.command(["cat", "model"], inputs=[f"job:{ids['kept-unnamed']}"], on_host="h2")
+            assert printed_by(kept) == "unnamed\n"
+            bob_reads_what_was_opened(cluster, ids, secrets["tokens"]["bob"])
         if "image" in ids:
             models_images_and_compact_files_reach_both_hosts(client, ids)
             ended_jobs_keep_their_fate(client, ids)
@@ -272,6 +278,33 @@ def typed_commands_and_attachments_run(client: Client, ids: dict[str, int], pyth
         assert list(client.job(ids[name]).wait(60).results()) == results
 
 
+def results_are_reused_and_files_get_their_tasks(client: Client, ids: dict[str, int]) -> None:
+    """A task is reused only if today's release computes the key that the stored task has."""
+    assert printed_by(client.job(ids["held-reuses"])) == f"computed in job {ids['computes']}\n"
+    client.job(ids["held-splits"]).release()
+    for job in (client.job(ids["held-each-file"]), client.job(ids["held-own-files"])):
+        assert (printed_by(job), job.logs(1)) == ("one\n", "two\n")
+
+
+def checkpoints_of_each_origin_are_there(client: Client, ids: dict[str, int], directory: Path) -> None:
+    """A resumed task also finds its named output, and the files of the other rank."""
+    resumed = {"signal": "state\nrow\n", "interval": "state\nrow\n", "ranks": "rank 0\nrank 1\n"}
+    for origin, printed in resumed.items():
+        job = client.job(ids[f"saved-by-{origin}"])
+        job.retry()
+        assert printed_by(job) == printed, origin
+    pruned = client.job(ids["pruned"]).checkpoint(directory / "fetched-trial", 2)
+    assert (pruned / "trial").read_text() == "2\n"
+
+
+def bob_reads_what_was_opened(cluster: StoredCluster, ids: dict[str, int], token: str) -> None:
+    with Client(cluster.urls, token=token) as bob:
+        assert [bob.job(ids[f"opened-to-{whom}"]).logs() for whom in ("bob", "all")] == ["for bob\n", "for all\n"]
+        assert (bob.get_data("images", cluster.folder / "images-of-bob") / "label").exists()
+        with pytest.raises(Rejected):
+            bob.job(ids["computes"]).logs()
+
+
 def models_images_and_compact_files_reach_both_hosts(client: Client, ids: dict[str, int]) -> None:
     """h1 has them as the release left them, and h2 has to fetch them. Neither the hub nor the image's source exists."""
     expected = {"hub": "pinned\n"} | dict.fromkeys(("data-path", "inherits"), COMPACT_FILES)
@@ -358,7 +391,7 @@ def schedules_can_be_changed(cluster: StoredCluster) -> None:
     job = {"kind": "command", "argv": ["true"]}
     cluster.call("POST", "/v1/schedules", {"name": "new", "cron": "@yearly", "job": job})
     names = {each["name"] for each in cluster.get("/v1/schedules")["schedules"]}
-    assert names - {"typed"} == {"missed", "new", "ticked"}
+    assert names - {"typed", "skips"} == {"missed", "new", "ticked"}
 
 
 def tokens_are_known(cluster: StoredCluster, bob: str, revoked: str) -> None:

@@ -12,21 +12,7 @@ from tests.compat.comparison import Facts, Surface, broken
 from tests.compat.surface import SURFACES, surface
 
 #: What this release removes on purpose, as patterns of `section: place`. The changelog names each with its successor.
-REMOVED = (
-    r"commands: depalmactl (accounting|audit|explain|grep|history|order users|queue|report( \w+)?|rewind|search|tail)",
-    r"commands: depalmactl (run|notebook) --(after-each|pack|task-start-within)",
-    r"commands: depalmactl notebook --(backoff|code-index|in-scratch|max-output|resume-on-timeout)",
-    r"commands: depalmactl notebook --(retries|retry-exit-code|timeout-retries)",
-    r"environment: depalma DEPALMA_(GANG_|GPU|PORT_)",  # only prefixes in the source; the variables stay
-    r"http: GET /v1/submissions",
-    r"http: POST /v1/(agent/left-files|data/\{\w*\}/from-job) answer\.warning",
-    r"http: GET /v1/masters answer\.feature_level",
-    r"http: POST /v1/attachments answer\.(chunked|compact_files|everywhere)",
-    r"python: depalma\.accounting\.(AccountingPage|GROUPS|GroupBy)",
-    r"python: depalma\.config",
-    r"python: depalma\.archive\.(?!pack\b)\w+",
-    r"python: depalma\.client\.wire\.(?!FrameReader\b|ResultBatch\b|TaskResult\b)\w+",
-)
+REMOVED = (r"http: GET /v1/tasks/\{\w*\}/files answer\.warning",)
 
 
 def test_all_that_the_previous_release_offered_is_there_or_was_removed_on_purpose() -> None:

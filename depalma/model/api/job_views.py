@@ -145,7 +145,6 @@ class ResultFile(Struct, frozen=True):
 class TaskFiles(Struct, frozen=True):
     files: list[ResultFile]
     more: bool
-    warning: str = ""  #: always empty, but clients of the previous release read it
     links: dict[str, str] = {}  #: the path that each link leads to, by the link's name
 
 
