@@ -35,12 +35,14 @@ class Log:
     def __init__(self, release, agent):
         self.machine, self.release, self.lives = ClusterStateMachine(), release, 0
         self.facts = HostFacts(2, 2, 1 << 30, 0, f"{release_name(agent)}.0", "3.11", "h1")
-        if release and release >= 4:
+        if release and 4 <= release < 7:
             self.do(RaiseFeatureLevel(release, (), 1.0))
         self.do(c.AddHost("", "h1", (), {}, 0, 0, 0, 1.0))
         self.restart_agent()
 
     def do(self, command):
+        if self.release and self.release >= 7:
+            return self.machine.apply(msgpack.encode([release_name(self.release), command, None]), 1)
         return self.machine.apply(old_entry(command) if self.release else c.encode(command), 1)
 
     def restart_agent(self):
@@ -72,6 +74,8 @@ def test_a_task_that_loses_its_host_again_and_again_ends_as_it_did(release, stat
         (6, 4, {"checkpoint": "ckpt"}, True),
         (6, 5, {"keep": True}, False),
         (6, 6, {"keep": True}, True),
+        (7, 6, {}, False),
+        (7, 7, {}, True),
         (None, RELEASE - 1, {}, False),
         (None, RELEASE, {}, True),
     ],
@@ -93,6 +97,15 @@ def test_a_running_job_takes_the_changes_that_it_took(agent, changes, is_taken):
     assert isinstance(log.do(c.SetJobs("", (1,), 3.0, changes=JobChanges(**changes))), c.Applied) == is_taken
 
 
+@pytest.mark.parametrize(("release", "is_taken"), [(7, True), (None, False)])
+def test_a_job_on_an_agent_of_0_7_is_changed_only_in_a_log_of_that_release(release, is_taken):
+    log = Log(7, 7)
+    log.do(c.SubmitJob("", SPEC, 1.0))
+    assert log.assign()
+    log.release = release
+    assert isinstance(log.do(c.SetJobs("", (1,), 3.0, changes=JobChanges(timeout_s=9))), c.Applied) == is_taken
+
+
 def test_the_first_entry_of_this_release_ends_the_old_rules_for_good():
     log = Log(4, 4)
     log.release = None
@@ -100,6 +113,18 @@ def test_the_first_entry_of_this_release_ends_the_old_rules_for_good():
     restored = ClusterStateMachine()
     restored.restore(log.machine.snapshot())
     assert not restored.state.replays_before(RELEASE)
+
+
+def test_an_entry_that_names_an_earlier_release_has_its_rules_and_keeps_its_form():
+    machine, words = ClusterStateMachine(), replace(SPEC, argv=("/bin/sh", "-c", "a line, before 0.7"))
+    machine.apply(msgpack.encode(["0.7", c.SubmitJob("", words, 1.0), ANN]), 1)
+
+    assert (machine.state.replays_before(7), machine.state.replays_before(8)) == (False, True)
+    assert machine.state.jobs[1].spec.argv == words.argv
+    assert [entry.person for entry in machine.state.audit] == ["ann"]
+    assert machine.apply(msgpack.encode(["0.7", ["job.submit", "malformed"], None]), 2).code == "bad_command"
+    with pytest.raises(UnknownLogCommand, match=r"job\.unheard_of"):
+        machine.apply(msgpack.encode(["0.7", ["job.unheard_of"], None]), 3)
 
 
 def test_an_entry_of_a_later_release_stops_the_master():

@@ -154,7 +154,7 @@ def _job_terms(state: ClusterState, job: Job | None, host: Host, request: Resour
         return "code_lag", 0
     # Free slots are not checked, since the leader may queue tasks ahead; only a task too large for the whole host is
     # refused. Nor is the Python version: logs contain assignments to hosts with another one.
-    is_too_old = host.is_outdated
+    is_too_old = 0 < host.agent_release < state.log_release  # A replay goes by the release that has made the entry.
     if state.replays_before(7):  # Old rule: any agent gets the jobs that it can read.
         is_too_old = was_too_old_to_run(host.agent_release, job.spec, is_changed=job.revision > 0)
     if is_too_old or misfit(request, host, host.slots or request.slots, any_software=True):
