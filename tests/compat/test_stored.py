@@ -106,10 +106,10 @@ def work_goes_on(cluster: StoredCluster, expected: dict[str, Any], ids: dict[str
     if "card" in ids:
         Nvml(cluster.folder / DRIVER, CARD)
     cluster.start(*AGENTS)
-    # The stored state already calls h1 up. Only its load shows that the new agent has connected.
+    # The stored state already calls h1 up. Only the age of its heartbeat shows that the new agent has connected.
     wait_until(
         lambda: cluster.get("/v1/hosts")["hosts"][:2],
-        lambda hosts: all(host["state"] == "up" and host["load"] for host in hosts),
+        lambda hosts: all(host["state"] == "up" and host["last_seen_s"] is not None for host in hosts),
     )
     all_is_there(cluster, expected["output"])
     what_ran_ends_honestly(cluster, ids)
@@ -269,7 +269,13 @@ def typed_commands_and_attachments_run(client: Client, ids: dict[str, int], pyth
         assert printed_by(client.job(ids[f"held-{name}"])) == printed, name
         assert printed_by(client.submit_like(ids[name])) == printed, name
     assert printed_by(client.job(ids["takes-one-task"])) == "1\n"
-    printed_by(client.job(ids["held-slurm"]))
+    slurm = client.job(ids["held-slurm"])
+    if "reuses" in ids:  # Since 0.7 its directory is fixed at submission, and that one is gone.
+        slurm.release()
+        assert slurm.wait(60).state == "failed"
+        assert "depalma-stored" in slurm.tasks()[0].error
+    else:
+        printed_by(slurm)
     calls = {"attached-in-blob": [3_000, *[80] * 30]}
     if sys.version.startswith(f"{python}."):
         calls["attached-to-function"] = [2_000_002]
