@@ -18,9 +18,8 @@ from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor import takeover
 from depalma.agent.monitor.channel import Message, MonitorChannel
 from depalma.agent.monitor.deadlines import Deadlines
+from depalma.model.machines.releases import PREVIOUS_RELEASE, release_of
 from depalma.model.protocols.agents import Welcome
-from depalma.upgrades.previous_monitor import upgraded_message
-from depalma.upgrades.values import upgraded
 
 _ASK_EVERY_S = 0.05
 
@@ -63,15 +62,19 @@ class Inheritance:
 def claim_directory(root: Path, wait_s: float) -> tuple[int, Inheritance | None]:
     """Locks the agent's directory, or gets the lock from a monitor that waits there with commands (blocks).
 
+    A monitor that is older than the previous release has to end its commands instead.
     Returns the lock's descriptor, and the inheritance if there is one. Errors: DirectoryInUse.
     """
-    end_s = time.monotonic() + wait_s
+    end_s, is_too_old = time.monotonic() + wait_s, False
     while True:
         try:
             return lock_directory(root, _ASK_EVERY_S), None
         except DirectoryInUse:
             if time.monotonic() >= end_s:
                 raise
+        if is_too_old:  # It listens again only once it has noticed that the channel is closed.
+            takeover.dismiss(str(root))
+            continue
         sock = takeover.connect(str(root))
         if sock is None:
             continue
@@ -80,13 +83,16 @@ def claim_directory(root: Path, wait_s: float) -> tuple[int, Inheritance | None]
             return _receive(channel, end_s)
         except (EOFError, TimeoutError):  # another agent was faster, or the monitor ends or is stopped
             channel.close()
+        except takeover.Dismissed:
+            channel.close()
+            is_too_old = True
 
 
 def _receive(channel: MonitorChannel, end_s: float) -> tuple[int, Inheritance]:
     """Reads the state that a waiting monitor sends its new agent. Returns the directory's lock and that state.
 
     The monitor sends `inherit` with the lock, then one `kept` with the running commands of itself and of each sandbox,
-    and then `ready`. Errors: EOFError, TimeoutError.
+    and then `ready`. Errors: EOFError, TimeoutError; Dismissed if the monitor is too old to be understood.
     """
     messages: list[Message] = []
     while not any(message[0] == "ready" for message in messages):
@@ -94,6 +100,9 @@ def _receive(channel: MonitorChannel, end_s: float) -> tuple[int, Inheritance]:
             raise TimeoutError
         messages += channel.receive()
     _, monitor_pid, deadlines, notes = messages.pop(0)
+    notes = msgspec.msgpack.decode(notes, type=AgentNotes)
+    if release_of(notes.monitor_version) < PREVIOUS_RELEASE:
+        raise takeover.Dismissed
     lock_fd = channel.received_fds.popleft()
     commands = []
     sandboxes = {}
@@ -103,10 +112,8 @@ def _receive(channel: MonitorChannel, end_s: float) -> tuple[int, Inheritance]:
             sandboxes[sandbox] = channel.received_fds.popleft()
         for key, (_, job_slot, record) in outliving.items():
             command = msgspec.msgpack.decode(record, type=OutlivingCommand)
-            command = msgspec.structs.replace(command, template=upgraded(command.template))
             commands.append(InheritedCommand(key, sandbox, job_slot, command))
     placed = on_distinct_slots([each.command for each in commands])
     commands = [each._replace(command=command) for each, command in zip(commands, placed, strict=True)]
-    notes = msgspec.msgpack.decode(notes, type=AgentNotes)
-    unhandled = [msg.decode_from_monitor(upgraded_message(wire)) for wire in messages]
+    unhandled = [msg.decode_from_monitor(wire) for wire in messages]
     return lock_fd, Inheritance(channel, unhandled, monitor_pid, Deadlines(*deadlines), notes, commands, sandboxes)

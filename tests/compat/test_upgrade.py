@@ -11,7 +11,7 @@ import pytest
 from chaos.waiting import guarantee
 from depalma import Rejected, __version__
 from tests.compat.mixed_cluster import MASTERS, MixedCluster, wait_until
-from tests.compat.releases import PREVIOUS, released, today
+from tests.compat.releases import COMMITS, PREVIOUS, released, today
 from tests.compat.upgrade_load import under_load
 from tests.support.processes import living
 
@@ -87,6 +87,24 @@ def test_the_former_monitor_serves_until_its_host_is_idle(old, tmp_path):
         wait_until(lambda: not living(of_former), what="the end of the former monitor")
         assert client.submit(abs, -2).result(60) == 2
         assert client.command(writes, checkpoint="ckpt", outputs=["out"]).wait(60).state == "succeeded"
+
+
+def test_an_older_monitor_is_not_taken_over_and_its_command_runs_again(tmp_path, tmp_path_factory):
+    older = released(list(COMMITS)[-2], tmp_path_factory)
+    with MixedCluster(tmp_path, older, masters=1, agents=1) as cluster, cluster.client() as client:
+        cluster.start(older)
+        script = f"echo $PPID >{tmp_path}/parent; test $DEPALMA_ATTEMPT = 2 || sleep 600"
+        job = client.post("/v1/jobs", {"kind": "command", "argv": ["sh", "-c", script]})["id"]
+        wait_until(lambda: client.get("/v1/hosts/h1")["outliving"], what="the command can outlive its agent")
+        cluster.end("h1", signal.SIGUSR1)
+        cluster.exchange("m1", today())
+        former = psutil.Process(int((tmp_path / "parent").read_text()))
+        of_former = [former, *former.children(recursive=True)]
+
+        cluster.start(today(), "h1")
+
+        assert not living(of_former)
+        assert [attempt.state for attempt in client.job(job).wait(60).tasks()[0].attempts] == ["lost", "succeeded"]
 
 
 def test_the_previous_client_runs_its_manual_on_todays_cluster(old, tmp_path):

@@ -7,14 +7,12 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from depalma.agent.monitor.messages import Exits, ProcessExit, decode_from_monitor, encode
 from depalma.master.state.unmet_needs import UnmetNeed
 from depalma.model import HostFacts, Report
 from depalma.model.data.working_directory import DirectoryReport
 from depalma.model.machines.hosts import HostProblem, Isolation
 from depalma.upgrades.agent_reports import upgraded_facts, upgraded_report
 from depalma.upgrades.host_sentences import problem_in
-from depalma.upgrades.previous_monitor import upgraded_message
 from depalma.upgrades.task_sentences import need_in
 
 
@@ -76,10 +74,3 @@ def test_the_error_of_an_attempt(error: str, fields: dict[str, Any]) -> None:
 )
 def test_the_reason_of_a_cancellation(reason: str, need: UnmetNeed | None) -> None:
     assert need_in(reason) == need
-
-
-def test_the_warning_in_the_error_of_a_monitor() -> None:
-    end = ProcessExit(1, 0, 1.0, 2.0, "stuck", warning="files are lost")
-    old = tuple(end._replace(error="stuck\nwarning: files are lost"))[:12]
-    assert decode_from_monitor(upgraded_message(("exits", [old]))) == Exits([end])
-    assert upgraded_message(encode(Exits([end]))) == encode(Exits([end]))
