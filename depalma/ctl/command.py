@@ -25,7 +25,6 @@ from depalma.ctl.render.help_screens import (
     write_options,
 )
 from depalma.ctl.session import CliSession
-from depalma.upgrades.previous_masters import VERSIONS_DIFFER
 
 #: The key in `ctx.meta` for a subcommand's arguments as they were typed. Click itself forgets whether there was a `--`.
 ARGUMENTS = "depalma.arguments"
@@ -275,11 +274,7 @@ class Root(SubGroup):
         except KeyboardInterrupt, click.Abort:
             code = 130
         except Exception as error:
-            failure = error
-            if isinstance(error, KeyError) and session.has_earlier_master:
-                message = f"an answer lacks {error}, as {VERSIONS_DIFFER}"
-                failure = failures.Failure(message, exit_code=failures.REFUSED, code="client_too_new")
-            code = failures.report(failure, as_json=_wants_json(arguments), passes_job_code=session.passes_job_code)
+            code = failures.report(error, as_json=_wants_json(arguments), passes_job_code=session.passes_job_code)
         standard_streams.give_up_what_cannot_be_written()
         sys.exit(code if isinstance(code, int) else 0)
 

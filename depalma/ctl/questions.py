@@ -33,13 +33,7 @@ def confirmed[T](
     true for the preview. Errors: click.Abort, and those of the call.
     """
     while not yes and sys.stdin.isatty():
-        try:
-            preview = session.run(previews.dry_run(call()))
-        except Rejected:
-            if not session.has_earlier_master:
-                raise
-            click.confirm(question, abort=True, err=True)  # In the middle of an upgrade, there is no preview yet.
-            break
+        preview = session.run(previews.dry_run(call()))
         if (preview["will"] or preview["loses"]) and not unless(preview):
             for line in lines_of(preview):
                 click.echo(line, err=True)

@@ -120,11 +120,6 @@ class CliSession:
             )
         return self._connections
 
-    @property
-    def has_earlier_master(self) -> bool:
-        """Whether the last answer came from a master of an earlier release."""
-        return self._connections is not None and self._connections.endpoints.has_earlier_master
-
     def close(self) -> None:
         if self._connections is not None:
             self._connections.close()

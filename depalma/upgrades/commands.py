@@ -6,7 +6,6 @@ What cannot be told for sure stays as it is, and so runs as it did: as words.
 from __future__ import annotations
 
 import re
-from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -150,12 +149,3 @@ def command_of_results(data: bytes) -> JobSpec:
     if isinstance(command, JobSpec):
         return command
     return upgraded_command(JobSpec(kind="command" if command else "function", argv=command, open=len(command) > 3))
-
-
-def upgraded_changes(changes: dict[str, Any]) -> dict[str, Any]:
-    """Returns the changes for the copy of a job, as a client of the previous release asks for them, in today's form."""
-    typed = upgraded_command(JobSpec(kind="command", argv=changes.get("argv", ())))
-    # That client sends a line with replacement strings as `command_line`, so such a shell is the user's own.
-    if "argv" not in changes or _REPLACEMENT.search(typed.line):
-        return changes
-    return changes | {"argv": typed.argv, "line": typed.line, "shell": typed.shell, "script": typed.script}

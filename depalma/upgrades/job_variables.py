@@ -50,12 +50,6 @@ def with_fields(spec: JobSpec) -> JobSpec:
     return replace(spec, **fields) if fields.keys() - {"env"} else spec
 
 
-def changes_with_fields(earlier: JobSpec, changes: dict[str, Any]) -> dict[str, Any]:
-    """Does the same for the changes with which a client asks for a copy of the `earlier` job."""
-    kind, cwd = changes.get("kind", earlier.kind), changes.get("cwd", earlier.cwd)
-    return changes | _fields_for(changes.get("env", {}), kind, changes.get("argv", ()), cwd)
-
-
 def archived_with_fields(spec: JobSpec) -> JobSpec:
     """Does the same for an archived job. Of its variables, the archive has kept only the path of its submission."""
     if _SUBMIT_DIR not in spec.env:

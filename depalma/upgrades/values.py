@@ -1,4 +1,4 @@
-"""Upgrades what a log command, a request or an agent's frame of an earlier release carries. [pure]"""
+"""Upgrades what a log command or a snapshot of a release before 0.7 carries. [pure]"""
 
 from __future__ import annotations
 
@@ -9,9 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.model import HostFacts, JobSpec, Report
-from depalma.model.protocols.agents import Output
 from depalma.upgrades.agent_reports import upgraded_facts, upgraded_report
-from depalma.upgrades.previous_agent import upgraded_output
 from depalma.upgrades.specs import upgraded_spec
 
 T = TypeVar("T")
@@ -20,7 +18,6 @@ _UPGRADES: dict[type, Callable[[Any], Any]] = {
     JobSpec: upgraded_spec,
     HostFacts: upgraded_facts,
     Report: upgraded_report,
-    Output: upgraded_output,
 }
 
 

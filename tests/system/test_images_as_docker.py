@@ -290,7 +290,7 @@ def test_the_entry_point_goes_with_the_image_of_the_settings(ctl, cluster, image
     with cluster.client() as client:
         assert client.command(["hello"]).wait(100).logs() == "hello\n"
         schedule = client.add_schedule("yearly", "@yearly", ["hello"])
-        assert (schedule.entrypoint, schedule.spec.entrypoint) == ("echo", None), "clients of 0.5 can read the spec"
+        assert (schedule.entrypoint, schedule.spec.entrypoint) == ("echo", "echo")
         with pytest.raises(Rejected, match="only for a command that runs in an image"):
             client.command(["hello"], image="", entrypoint="echo")
         with pytest.raises(Rejected, match="also drops the image's command"):

@@ -30,9 +30,7 @@ from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import AddCode, AddSchedule, AnyLogCommand, Applied, ForgetJobs, RemoveSchedule
 from depalma.master.state.commands.base import Origin
 from depalma.master.state.steps import listed
-from depalma.upgrades.previous_client import is_previous_client
 from depalma.upgrades.stored_names import as_stored
-from depalma.upgrades.values import upgraded
 
 if TYPE_CHECKING:
     from depalma.master.api.forwarding import Forwarder
@@ -166,10 +164,8 @@ class Api:
     async def decoded(self, request: web.Request, decoder: BodyDecoder, data: bytes, field: str = "") -> Any:
         """Returns the value in a request's body, or in its part `field`. Errors: Problem bad_json, bad_field."""
         if len(data) <= LARGE_BODY_BYTES:
-            value = decoder.decode(request, data, field)
-        else:
-            value = await self.in_thread(lambda: decoder.decode(request, data, field))
-        return upgraded(value) if is_previous_client(request.headers) else value
+            return decoder.decode(request, data, field)
+        return await self.in_thread(lambda: decoder.decode(request, data, field))
 
     async def in_thread[T](self, work: Callable[[], T]) -> T:
         """Runs a long computation that cannot be sliced in a thread, one at a time. `work` must not touch the state."""

@@ -32,7 +32,6 @@ from depalma.model import HostFacts
 from depalma.model.machines.releases import RELEASE, is_served, release_name
 from depalma.model.protocols import agents as protocol
 from depalma.model.protocols.agents import NOT_RECORDED_YET, Hello, Refused
-from depalma.upgrades.agent_reports import upgraded_facts
 
 HELLO_TIMEOUT_S = 5.0
 #: A refused agent that has not asked again for so long is gone.
@@ -74,7 +73,7 @@ async def receive_hello(websocket: web.WebSocketResponse, host: str, *, joined: 
         raise NotAdmitted(_wrong_release(frame.facts.version))
     if frame.host != host:
         raise NotAdmitted(Refused(f"the hello names host {frame.host!r}, the request {host!r}", stop=True))
-    facts = upgraded_facts(frame.facts)
+    facts = frame.facts
     return replace(frame, facts=replace(facts, identity=replace(facts.identity, joined=joined)))
 
 

@@ -16,7 +16,7 @@ from depalma.master.leader.kept_workers import idle_workers_of
 from depalma.master.state.jobs import Job
 from depalma.model import AttemptRef, LoadHistory, ProcessView
 from depalma.model.attempts.kept_workers import END_SPARE_S, worker_owner
-from depalma.model.data.checkpoints import Checkpoint, RankFiles
+from depalma.model.data.checkpoints import Checkpoint
 from depalma.model.data.job_paths import SubmitDirectory
 from depalma.model.data.submit_directory import ANSWER_S
 from depalma.model.output.lines import Search
@@ -158,8 +158,6 @@ class AgentQueries:
         self, host: str, ref: AttemptRef, rank: int, checkpoint: Checkpoint, timeout_s: float
     ) -> RankFilesAnswer | None:
         """Asks a host for the files of a rank that go with a checkpoint of rank 0; None without an answer."""
-        if host in self._by_host and self._by_host[host].is_outdated:  # That release keeps only the files of rank 0.
-            return RankFilesAnswer(0, RankFiles(rank))
         end, poll_pauses = time.monotonic() + timeout_s, pauses(*_POLL_S)
         while (known := self._context.state.hosts.get(host)) and ref in known.attempts:
             answer = await self._ask_host(

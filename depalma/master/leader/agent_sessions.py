@@ -82,8 +82,6 @@ from depalma.model.protocols.agents import (
     Started,
     Welcome,
 )
-from depalma.upgrades.previous_agent import for_any_agent
-from depalma.upgrades.values import upgraded
 
 log = logging.getLogger(__name__)
 
@@ -290,7 +288,7 @@ class AgentSessions:
             is_restored=should_spare_cache(self._context.state.restore, self._context.wall()),
             owner_known=OwnerReport(known.reason, known.step, known.suspended) if known else OwnerReport(),
         )
-        session.send(for_any_agent(welcome))
+        session.send(welcome)
 
     def dismiss(self, session: AgentSession, refusal: Refused) -> None:
         """Tells the agent why it must go, and removes its session at once."""
@@ -376,7 +374,7 @@ class AgentSessions:
             except msgspec.MsgspecError as error:
                 log.warning("host %s sent a frame that cannot be read (%s); closing", session.host, error)
                 break
-            self._handle(session, upgraded(frame) if session.is_outdated else frame)
+            self._handle(session, frame)
 
     def _handle(self, session: AgentSession, frame: FromAgent) -> None:
         """Dispatches one frame of an agent.

@@ -304,7 +304,7 @@ class Welcome(Frame, frozen=True, tag="welcome"):
     heartbeat_s: float
     masters: tuple[str, ...]  #: base URLs of all masters
     slots: int = 0  #: what the cluster says that the host has; 0 = what the agent says
-    retired_1: bool = False  #: see upgrades/previous_agent.py
+    retired_1: bool = False
     owner_policy: OwnerPolicy = OwnerPolicy()  #: when the machine may work
     owner_known: OwnerReport | None = None  #: what the cluster knows of its owner
     pause: HostPause | None = None  #: asked for through the masters

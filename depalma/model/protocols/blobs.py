@@ -225,7 +225,6 @@ class PackDataSet(_Message, frozen=True):
 
     left: tuple[LeftBy, ...]
     archives: tuple[tuple[str, str], ...]  #: the digest and the directory of each; a later one replaces files
-    compact: bool = True  #: only an agent of the previous release reads it
 
 
 class UploadPacked(_Message, frozen=True):

@@ -16,7 +16,7 @@ def version_at(distance: int) -> str:
 
 
 async def test_own_and_previous_clients_and_plain_programs_are_served(lab: Lab) -> None:
-    clients = ["depalma", f"depalma/{version_at(0)}", f"depalma/{version_at(-1)}"]
+    clients = [f"depalma/{version_at(0)}", f"depalma/{version_at(-1)}"]
     for name in [*clients, "", "curl/8.5.0", "Mozilla/5.0", "depalma-exporter/0.1", "mine/1 depalma/0.1", "depalma/x"]:
         await lab("ann", "POST /v1/jobs", JOB, 201, User_Agent=name)
 
@@ -32,13 +32,18 @@ async def test_another_client_is_told_both_versions_and_changes_nothing(lab: Lab
     assert lab.bench.master.state.next_job == next_job
 
 
+async def test_a_client_that_names_no_version_is_told_what_to_install(lab: Lab) -> None:
+    refusal = await lab("ann", "POST /v1/jobs", JOB, 409, User_Agent="depalma")
+    assert refusal["code"] == "client_too_old"
+    assert f"install Depalma {release_name(RELEASE)}" in refusal["detail"]
+
+
 async def test_every_response_names_the_version(lab: Lab) -> None:
     for path in ("/v1/jobs", "/v1/nothing"):
         async with lab.bench.http.get(lab.bench.url + path, headers=lab.headers("ann")) as answer:
             assert answer.headers["Depalma-Version"] == __version__
 
 
-@pytest.mark.parametrize("name", ["depalma", f"depalma/{version_at(-1)}"])
-async def test_the_previous_client_gets_no_snapshot_that_it_would_call_damaged(lab: Lab, name: str) -> None:
-    refusal = await lab("ada", "GET /v1/snapshot", None, 409, User_Agent=name)
+async def test_the_previous_client_gets_no_snapshot_that_it_would_call_damaged(lab: Lab) -> None:
+    refusal = await lab("ada", "GET /v1/snapshot", None, 409, User_Agent=f"depalma/{version_at(-1)}")
     assert refusal["code"] == "client_too_old"

@@ -6,8 +6,6 @@ from typing import Any
 
 import pytest
 
-from depalma.model.data.job_paths import SubmitDirectory
-from depalma.model.jobs import Parent
 from tests.unit.api.conftest import Bench
 
 JOB = {"kind": "command", "argv": ["true"]}
@@ -54,13 +52,3 @@ async def test_a_copy_keeps_its_mail_but_not_its_parent_or_its_workers(bench: Be
     copy = bench.master.state.jobs[(await bench.post(f"/v1/jobs/{earlier}/like", {}, 201))["id"]].spec
     assert (copy.mail_type, copy.parent) == (("end",), None)
     assert copy.private_workers not in ("", "abc")
-
-
-async def test_the_previous_client_gives_the_options_of_a_copy_as_variables(bench: Bench) -> None:
-    earlier = (await bench.post("/v1/jobs", JOB | {"env": {"A": "b"}}, 201))["id"]
-    env = {"DEPALMA_MAIL_TYPE": "end", "DEPALMA_MAIL_USER": "", "DEPALMA_PARENT": "1.0.1.7"}
-    env |= {"DEPALMA_SUBMIT_DIR": "/a", "DEPALMA_SUBMIT_DIR_ID": "5:9"}
-    path, headers = f"/v1/jobs/{earlier}/like", {"User-Agent": "depalma"}
-    copy = bench.master.state.jobs[(await bench.post(path, {"changes": {"env": env}}, 201, headers=headers))["id"]].spec
-    assert (copy.env, copy.mail_type, copy.parent) == ({"A": "b"}, ("end",), Parent(1, 0, 1, 7))
-    assert copy.submit_directory == SubmitDirectory("/a", 5, 9, is_shared=True)

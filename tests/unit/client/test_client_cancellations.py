@@ -1,4 +1,4 @@
-"""Cancelled futures reach the cluster in few requests, also where the masters are of an older release."""
+"""Cancelled futures reach the cluster in few requests."""
 
 from __future__ import annotations
 

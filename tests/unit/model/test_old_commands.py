@@ -10,7 +10,7 @@ import pytest
 from depalma import items
 from depalma.model import JobSpec, Payload
 from depalma.model.submission.typed_commands import SCRIPT_START, argv_of, command_line
-from depalma.upgrades.commands import command_of_results, upgraded_changes, upgraded_command, with_columns_in
+from depalma.upgrades.commands import command_of_results, upgraded_command, with_columns_in
 from tests.support.maps import parameters_of
 
 ROW = "_1='a b.c' _2=d _1_noext='a b' _seq=1"
@@ -60,7 +60,6 @@ def test_a_map_is_shown_as_typed_and_runs_as_before(stored: str, argument: str, 
 def test_a_line_or_a_script_starts_exactly_what_it_did(argv: tuple[str, ...], typed: str) -> None:
     new = upgraded_command(JobSpec(kind="command", argv=argv))
     assert (command_line(new), tuple(argv_of(new))) == (typed, argv)
-    assert JobSpec(kind="command", **upgraded_changes({"argv": argv})) == new
 
 
 def test_a_line_into_which_values_were_pasted_stays_a_word() -> None:

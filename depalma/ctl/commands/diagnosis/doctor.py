@@ -95,8 +95,6 @@ def _findings(session: CliSession) -> Iterator[Finding]:
         return
     yield from _guarded("leader", _leader, session)
     yield from _guarded("versions", _versions, session)
-    if session.has_earlier_master:
-        return
     yield from _guarded("hosts", _hosts, session)
     yield from _guarded("code", _code, session)
     yield from _guarded("gpus", gpu_findings, session)

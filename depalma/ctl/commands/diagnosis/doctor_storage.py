@@ -136,10 +136,9 @@ def backup_findings(masters: list[MasterViewJson]) -> Iterator[tuple[str, str, s
         yield "warn", "backup", f"{listed(off)}: no snapshots are saved; set settings.backup_every_s"
     saving = {name: backup for name, backup in known.items() if name not in off}
     copying = {name: backup for name, backup in saving.items() if backup["copy_to"]}
-    # Masters of the previous release tell of no gaps.
-    own = {name: _Place(one["every_s"], one["age_s"], one["problem"], one.get("gap")) for name, one in saving.items()}
+    own = {name: _Place(one["every_s"], one["age_s"], one["problem"], one["gap"]) for name, one in saving.items()}
     copies = {
-        name: _Place(one["every_s"], one["copy_age_s"], one["copy_problem"], one.get("copy_gap"))
+        name: _Place(one["every_s"], one["copy_age_s"], one["copy_problem"], one["copy_gap"])
         for name, one in copying.items()
     }
     if own:

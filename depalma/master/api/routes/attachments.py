@@ -12,7 +12,6 @@ from depalma.master.api.route import Mode, Permission, Route
 from depalma.master.api.submission import check_digest
 from depalma.master.blobs.service import UnknownBlob
 from depalma.model.data.attachments import AttachmentsMissing, AttachmentsToSend
-from depalma.upgrades.previous_client import IN_MISSING_ATTACHMENTS, for_client
 
 _ASKED = BodyDecoder(AttachmentsToSend)
 _AT_ONCE = 32
@@ -31,8 +30,7 @@ async def missing(api: Api, request: web.Request) -> web.StreamResponse:
             check_digest(digest, "digests")
         held = await asyncio.gather(*(_is_held(api, digest) for digest in some))
         lacking += [digest for digest, is_held in zip(some, held, strict=True) if not is_held]
-    answer = AttachmentsMissing(tuple(lacking), blobs.limit_bytes)
-    return api.reply(request, for_client(request.headers, answer, IN_MISSING_ATTACHMENTS))
+    return api.reply(request, AttachmentsMissing(tuple(lacking), blobs.limit_bytes))
 
 
 async def _is_held(api: Api, digest: str) -> bool:

@@ -20,7 +20,6 @@ from depalma.master.state.commands import ChangeMasters, encode
 from depalma.master.state.handlers.validation import name_problem
 from depalma.model import MasterAddress
 from depalma.model.machines.hosts import host_and_port
-from depalma.upgrades.previous_client import IN_LIST_OF_MASTERS, for_client
 
 #: How long one request waits for a joining master to catch up; the client repeats it.
 MOST_WAIT_S = 10.0
@@ -32,8 +31,7 @@ _ADD, _MOVE = BodyDecoder(MasterToAdd), BodyDecoder(MasterToMove)
 
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
     """Lists the masters; works without a leader."""
-    answer = MasterList(await master_views(api))
-    return api.reply(request, for_client(request.headers, answer, IN_LIST_OF_MASTERS))
+    return api.reply(request, MasterList(await master_views(api)))
 
 
 async def add(api: Api, request: web.Request) -> web.StreamResponse:

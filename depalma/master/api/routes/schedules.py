@@ -22,7 +22,6 @@ from depalma.master.state.queries.views import command_of
 from depalma.model import JobSpec, ScheduleView
 from depalma.model.data.submit_directory import statement_of
 from depalma.model.submission.cron import BadCron, parse, portable
-from depalma.upgrades.previous_client import spec_for_client
 
 if TYPE_CHECKING:
     from depalma.master.state.schedule import Schedule
@@ -72,7 +71,7 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
         wanted.by,
     )  # fmt: skip
     applied = await api.execute(command)
-    return api.reply(request, _view(api, request, _find(api, wanted.name)), status=201, version=applied.version)
+    return api.reply(request, _view(api, _find(api, wanted.name)), status=201, version=applied.version)
 
 
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
@@ -80,13 +79,13 @@ async def listing(api: Api, request: web.Request) -> web.StreamResponse:
     schedules = sorted(api.state.schedules.values(), key=lambda one: one.name)
     version = api.state.version
     return api.reply(
-        request, ScheduleList(await api.rows(request, (_view(api, request, one) for one in schedules))), version=version
+        request, ScheduleList(await api.rows(request, (_view(api, one) for one in schedules))), version=version
     )
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
     """Shows a schedule, with its next time and its last job."""
-    return api.reply(request, _view(api, request, _find(api, request.match_info["schedule"])))
+    return api.reply(request, _view(api, _find(api, request.match_info["schedule"])))
 
 
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
@@ -102,7 +101,7 @@ def _find(api: Api, name: str) -> Schedule:
     return schedule
 
 
-def _view(api: Api, request: web.Request, schedule: Schedule) -> ScheduleView:
+def _view(api: Api, schedule: Schedule) -> ScheduleView:
     last = api.state.jobs.get(schedule.last_job)
     return ScheduleView(
         name=schedule.name,
@@ -118,7 +117,7 @@ def _view(api: Api, request: web.Request, schedule: Schedule) -> ScheduleView:
         created_at=schedule.created_at,
         by=schedule.by,
         command=command_of(schedule.spec),
-        spec=replace(spec_for_client(request.headers, schedule.spec), entrypoint=None),
+        spec=schedule.spec,
         entrypoint=schedule.spec.entrypoint,
         last_state=last.state() if last else "",
         directory=statement_of(schedule.spec),

@@ -58,9 +58,7 @@ from depalma.model.submission.job_names import default_name
 from depalma.model.submission.typed_commands import line_of_task, typed_words
 from depalma.model.text.amounts import counted
 from depalma.model.text.names import with_normalised_names
-from depalma.upgrades.commands import upgraded_changes, with_columns_in
-from depalma.upgrades.job_variables import changes_with_fields
-from depalma.upgrades.previous_client import is_previous_client
+from depalma.upgrades.commands import with_columns_in
 
 #: A JobSpec in which every field may be missing.
 SpecChanges: Any = msgspec.defstruct(
@@ -205,8 +203,6 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
     if not may_copy(api.caller, job):
         raise refusal(f"job {job.id} is not yours, so you may not submit a copy of it")
     changes = {name: value for name, value in asdict(wanted.changes).items() if value is not msgspec.UNSET}
-    if is_previous_client(request.headers):
-        changes, wanted = upgraded_changes(changes_with_fields(job.spec, changes)), replace(wanted, fills_quotes=True)
     has_new_command = not changes.keys().isdisjoint(("argv", "line"))
     if wanted.command_line is not None and (has_new_command or job.spec.kind != "command"):
         allowed = "only for a job of commands, and not beside changes.argv or changes.line"

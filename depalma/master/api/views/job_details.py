@@ -42,8 +42,7 @@ from depalma.model.data.each_file import source_in_words
 from depalma.model.data.storage import Lifetime
 from depalma.model.data.task_parts import is_array
 from depalma.model.jobs import OPTIONS
-from depalma.model.submission.typed_commands import is_strict
-from depalma.upgrades.previous_client import command_line_for_client
+from depalma.model.submission.typed_commands import command_line, is_strict
 
 #: The names of inputs are only in their archive. A view reads no more of it than this.
 _LISTED_BYTES, _LISTED_FILES = 16 * 1024 * 1024, 20
@@ -65,7 +64,7 @@ async def with_details(api: Api, request: web.Request, job: Job, view: JobView) 
     return replace(
         view,
         asked=_asked(spec, await input_names(api, spec.inputs)),
-        command_line=command_line_for_client(request.headers, spec) or view.command,
+        command_line=command_line(spec) or view.command,
         uses=current_use(state, job),
         warnings=job_warnings(state, job),
         warned_tasks=warned_tasks(state, job),

@@ -43,7 +43,7 @@ def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied
     if state.replays_before(7):  # Old rule: versions have no origin, and only rank 0 commits.
         if owner != index:
             return LogCommandRejected("bad_field", "in a job over several hosts, only rank 0 commits checkpoints")
-    elif not checkpoint.origin:  # It comes from an agent of the previous release.
+    elif not checkpoint.origin:  # An agent of 0.6 has made it, and a log or an unsent report has kept it.
         checkpoint = replace(checkpoint, origin=EXIT if checkpoint.at_exit else COMMIT)
     if wrong := _problem(checkpoint, may_be_empty=owner != index):
         return wrong
