@@ -16,6 +16,7 @@ from chaos.waiting import wait_until
 from depalma import __version__
 from depalma.common.files.package_files import uv_program
 from tests.chaos.test_cluster_over_ssh import ROOT, Lab, actions, joined, lab, pids, states
+from tests.compat.mixed_cluster import as_upgrader
 from tests.compat.releases import COMMITS, PREVIOUS, released
 from tests.compat.upgrade_load import under_load
 
@@ -72,7 +73,7 @@ def test_an_upgrade_changes_nothing_or_goes_through_and_tasks_go_on(
         rows, _ = made.ctl("up", "--offline")
         before = pids(rows)
         (old,) = environments.glob("*/")
-        with made.client() as client, under_load(previous, variables_of(made), tmp_path, client) as load:
+        with as_upgrader(made.client()) as client, under_load(previous, variables_of(made), tmp_path, client) as load:
             made.environ["PYTHONPATH"] = str(breakable_release(tmp_path / "new"))
 
             for module in ("depalma.master.backup.before_upgrade", "depalma.remote"):
@@ -155,7 +156,7 @@ def test_functions_that_call_others_end_although_every_host_has_one(
         jobs = previous.run("-c", NESTED, tmp_path, folder=tmp_path, **variables_of(made)).stdout.split()
         wait_until(lambda: len(list(tmp_path.glob("began-*"))) == 2, within_s=60, what="both functions run")
         del made.environ["PYTHONPATH"]
-        with made.client() as client:
+        with as_upgrader(made.client()) as client:
             rows, said = made.ctl("up", "--offline", "--drain", "1", code=1)
             assert "nothing was changed" in said
             assert pids(rows) == before
@@ -215,7 +216,7 @@ def test_the_first_release_is_upgraded_once_its_tasks_have_ended(needs: Callable
         made.ctl("init")
         rows, _ = made.ctl("up", "--offline", "--python", "/usr/bin/python3.11")
         before = pids(rows)
-        with made.client() as client:
+        with as_upgrader(made.client()) as client:
             gate = tmp_path / "gate"
             waits = ["sh", "-c", f"until [ -e {gate} ]; do sleep 0.5; done; echo done"]
             job = client.post("/v1/jobs", {"kind": "command", "argv": waits})["id"]

@@ -15,6 +15,7 @@ from typing import Any
 from chaos import waiting
 from depalma import Client
 from depalma.deploy.local.forked_daemons import DaemonForkServer
+from depalma.model.protocols.http_headers import UPGRADER
 from tests.compat.daemons import Daemon, end_daemons, start_daemon
 from tests.compat.releases import Release
 
@@ -24,6 +25,12 @@ SETTINGS = {"lease_s": 30.0, "heartbeat_s": 1.0, "election_s": [2.0, 3.0]}
 ALONE = {**SETTINGS, "election_s": [0.1, 0.2]}  # a single master has nobody to wait for
 EXIT_HANDED_OVER = 6  # of an agent that leaves its commands to the next one
 wait_until = partial(waiting.wait_until, within_s=60.0, every_s=0.05)
+
+
+def as_upgrader(client: Client) -> Client:
+    """Names a client as `cluster up` names its own, since masters refuse a client of a later release."""
+    client.endpoints.user_agent = UPGRADER
+    return client
 
 
 class MixedCluster:
@@ -71,8 +78,8 @@ class MixedCluster:
         self._client = self.client()
 
     def client(self, **options: Any) -> Client:
-        """Returns a client of today's release."""
-        return Client(self.urls, token_file=self.token_file, **options)
+        """Returns a client of today's release, which earlier masters serve too."""
+        return as_upgrader(Client(self.urls, token_file=self.token_file, **options))
 
     # ------------------------------------------------------------ processes
 

@@ -55,12 +55,14 @@ def test_no_call_fails_and_no_task_runs_twice(old, tmp_path):
                 wait_until(client.masters, lambda views: len({one.state_hash for one in views}) == 1, what="one state")
 
 
-def test_an_agent_waits_for_masters_of_its_release(old, tmp_path):
-    """They would send it jobs in a form that it does not expect."""
+@pytest.mark.parametrize(("name", "complaint"), [("0.6", "upgrade it first"), (PREVIOUS, "depalmactl cluster up")])
+def test_an_agent_waits_for_masters_of_its_release(name, complaint, tmp_path, tmp_path_factory):
+    """They would send it jobs in a form that it does not expect. Up to 0.6 they refuse nobody."""
+    old = released(name, tmp_path_factory)
     with MixedCluster(tmp_path, old, masters=1, agents=1) as cluster, cluster.client() as client:
         cluster.start(old, "m1")
         cluster.start(today(), "h1", must_serve=False)
-        wait_until(lambda: "upgrade it first" in cluster.tail("h1"), what="the agent's complaint")
+        wait_until(lambda: complaint in cluster.tail("h1"), what="the agent's complaint")
         assert client.host("h1").state == "down"
 
         cluster.exchange("m1", today())
@@ -103,7 +105,7 @@ def test_an_older_monitor_is_not_taken_over_and_its_command_runs_again(tmp_path,
 
         cluster.start(today(), "h1")
 
-        assert not living(of_former)
+        wait_until(lambda: not living(of_former), what="the end of the older monitor and its command")
         assert [attempt.state for attempt in client.job(job).wait(60).tasks()[0].attempts] == ["lost", "succeeded"]
 
 
