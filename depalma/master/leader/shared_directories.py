@@ -65,7 +65,9 @@ async def settled_directories(
 def _hosts_for(state: ClusterState, spec: JobSpec, user: str) -> tuple[set[str], set[str]]:
     """Returns the hosts that could run a job, and those of them that take work now."""
     request = request_of(replace(spec, submit_directory=None), 0, is_personal=bool(user))
-    hosts = [host for host in state.hosts.values() if host.state == "up" and suits(request, host)]
+    # An agent of the previous release gets no new tasks, so its answer is not waited for.
+    hosts = [host for host in state.hosts.values() if host.state == "up" and not host.is_outdated]
+    hosts = [host for host in hosts if suits(request, host)]
     ready = {host.name for host in hosts if not all(misfit(each, host, host.slots) for each in request.variants)}
     return {host.name for host in hosts}, ready
 
