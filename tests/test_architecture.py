@@ -87,7 +87,7 @@ HOMES = {
 }
 #: Small modules of values that every package may import.
 SHARED = ("errors", "items", "model", "back_off", "own_variables")
-#: It knows today's form of whatever it upgrades, and each package calls it where an old form comes in.
+#: Each part may import it, and does so where an old form comes in.
 UPGRADES = "upgrades"
 #: Each part (see `part_of_name`), and the further ones that it may import, also for annotations. A part imports
 #: only those above it, so none import each other.
@@ -112,6 +112,7 @@ MAY_IMPORT = {
     "streams": "security",
     "blob_files": "files",
     "state": "",
+    "upgrades": "event_loop shipping state",
     "joining": "config security",
     "scheduler": "state",
     "consensus": "event_loop files security",
@@ -239,7 +240,7 @@ def parts_imported_by(part: str) -> dict[str, str]:
     return found
 
 
-@pytest.mark.parametrize("part", sorted({part_of(path) for path in MODULES} - {UPGRADES}))
+@pytest.mark.parametrize("part", sorted({part_of(path) for path in MODULES}))
 def test_a_part_imports_just_what_is_listed(part: str) -> None:
     listed, imported = set(MAY_IMPORT[part].split()), parts_imported_by(part)
 

@@ -23,7 +23,6 @@ from depalma.agent.monitor.channel import MonitorChannel
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.deadlines import Deadlines
 from depalma.agent.watchdog_link import WatchdogLink
-from depalma.upgrades.previous_monitor import upgraded_message
 
 log = logging.getLogger(__name__)
 
@@ -101,7 +100,7 @@ class MonitorConnection:
         if self._channel is None:
             return False
         try:
-            messages = [msg.decode_from_monitor(upgraded_message(wire)) for wire in self._channel.receive()]
+            messages = [msg.decode_from_monitor(wire) for wire in self._channel.receive()]
         except (EOFError, OSError, ValueError):
             self._on_end()
             return False

@@ -29,7 +29,6 @@ class OutdatedMonitor(AttemptListener):
     def note_version(self, version: str) -> None:
         """Notes the release of the monitor that the agent has started or inherited."""
         self.version = version
-        self._runner.has_current_monitor = version == depalma.__version__
 
     async def sampled(self, running: list[Running]) -> None:
         """Replaces a monitor of another release once the host is idle. Its idle workers are ended first."""

@@ -68,7 +68,6 @@ from depalma.model.jobs import JOB_SLOT
 from depalma.model.output.lines import SEARCHED_BYTES, exception_in
 from depalma.model.protocols.agents import UNAWAITED, EndPrivateWorkers, PrivateWorkersEnded
 from depalma.model.submission.typed_commands import needs_slot
-from depalma.upgrades.previous_monitor import for_previous_monitor
 
 log = logging.getLogger(__name__)
 
@@ -140,7 +139,6 @@ class Runner:
         self.queues: dict[int, CommandQueue] = {}  #: by slot
         self.workers: dict[int, WorkerHandle] = {}
         self._exits = OrderlyExits(link, root)
-        self.has_current_monitor = True  #: otherwise it is of the previous release, see outdated_monitor.py
         self.fork_servers = ForkServerClients(link, self._start_fork_server, self._spawn_worker)
         self._by_key: dict[int, AttemptRef | WorkerHandle | ForkServerClient] = {}  #: what runs under a monitor's key
         self._next_key = 1
@@ -168,14 +166,10 @@ class Runner:
         """Returns the plan of a job on a slot; the slot's `last` one if it fits. Errors: `PLANNING_ERRORS`."""
         if last is not None and last.job is job:
             return last
-        plan = LaunchPlan(job, self.directories.of(job.template.proven_user).path, slot, self._place_of(slot))
+        plan = LaunchPlan(job, self.directories.of(job.template.proven_user).path, slot, scratch_in(slot))
         for feature in self.features:
             feature.add_to(plan)
         return plan
-
-    def _place_of(self, slot: str) -> str:
-        """Returns a slot's scratch directory below `scratch/`. A monitor of 0.6 gives those of commands no parent."""
-        return scratch_in(slot) if self.has_current_monitor or slot.startswith("w") else slot
 
     def inherited_environment(self, user: str) -> int:
         """Returns the number under which the monitor stores the variables that a user's processes inherit.
@@ -290,11 +284,8 @@ class Runner:
 
     def _kill(self, key: int, grace_s: float, attempts: Iterable[LocalAttempt]) -> None:
         """Has the monitor end a process. Its SIGTERM goes only to handlers if that is the warning of these attempts."""
-        if not any(map(is_warned_by_sigterm, attempts)):
-            self.link.send(msg.Kill(key, grace_s))
-            return
-        message = msg.WarnAndKill(key, grace_s)
-        self.link.send(message if self.has_current_monitor else for_previous_monitor(message))
+        is_warned = any(map(is_warned_by_sigterm, attempts))
+        self.link.send(msg.WarnAndKill(key, grace_s) if is_warned else msg.Kill(key, grace_s))
 
     def _command_ended(self, ref: AttemptRef, end: ProcessExit) -> Report:
         """Collects the files of an ended command, and turns its exit into a report."""
@@ -370,10 +361,7 @@ class Runner:
 
     def _limits_of_worker(self, key: WorkerKey) -> TaskLimits:
         """Returns the limits that the monitor applies to a worker. An isolated one applies them to each task."""
-        if key.isolated:
-            return NOTHING
-        # The previous release knows no `CallEnded`, and would add up the CPU time of all calls.
-        return key.limits if self.has_current_monitor else key.limits._replace(cpu_s=0.0)
+        return NOTHING if key.isolated else key.limits
 
     def _spawn_worker(self, handle: WorkerHandle, limits: tuple[object, ...] = ()) -> None:
         """Starts a worker without a fork server."""
@@ -706,7 +694,7 @@ class Runner:
         return {ref: self._scratch_paths(user, slot) for ref, user, slot in running}
 
     def _scratch_paths(self, user: str, slot: str) -> tuple[str, str]:
-        directory, place = self.directories.of(user), self._place_of(slot)
+        directory, place = self.directories.of(user), scratch_in(slot)
         return f"{directory.scratch}/{place}", f"{directory.path}/scratch/{place}"
 
     def spool_of(self, running: int | WorkerHandle) -> Path:

@@ -278,7 +278,6 @@ class SlotDirectories:
         self._open: dict[int, list[int]] = {}
         self._scratch_ready: set[int] = set()  #: slots with an empty one
         self._packages_ready: set[int] = set()  #: slots with a place for packages
-        self._without_parent: set[int] = set()
         self._trashed = 0
         for directory in (self.spool, self.scratch, self.trash):
             os.makedirs(directory, mode=0o700, exist_ok=True)
@@ -297,22 +296,11 @@ class SlotDirectories:
             self._open[slot] = pair
         return pair
 
-    def note_plan(self, slot: int, planned: bytes) -> None:
-        """Notes the scratch directory that the agent has planned for a slot.
-
-        While an agent has a monitor of 0.6, it plans without parents, also for the new monitor in a sandbox.
-        """
-        if planned.endswith(b"/scratch/%d" % slot):
-            self._without_parent.add(slot)
-
     def path_of(self, slot: int) -> str:
         """Returns the path of a slot's scratch directory."""
-        parent = f"{self.scratch}/{slot}"
-        return parent if slot in self._without_parent else stray_files.scratch_in(parent)
+        return stray_files.scratch_in(f"{self.scratch}/{slot}")
 
     def _clear_parent(self, slot: int, *, keeps: bool = False) -> str:
-        if slot in self._without_parent:
-            return ""
         return stray_files.clear(f"{self.scratch}/{slot}", self.trash, keeps=keeps)
 
     def scratch_of(self, slot: int, inputs: str = "") -> str:
@@ -461,7 +449,6 @@ class Spawner:
         """Starts what is asked for, in a session of its own; `until_s`: the end of the lease. Errors: SpawnError."""
         slot, cwd = request.slot, request.cwd
         if slot >= 0:
-            self.slots.note_plan(slot, request.variables.get(b"DEPALMA_SCRATCH", b""))
             process.scratch = self.slots.path_of(slot)
         process.keep_scratch = request.keep_scratch
         if slot >= 0 and LAUNCH.encode() in request.variables:

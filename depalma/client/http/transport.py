@@ -26,7 +26,6 @@ from depalma.client.connecting.login import expiry_warning, log_warning, logins
 from depalma.common.back_off import pauses
 from depalma.errors import DepalmaError, HoldersSilent, NoLeader, Rejected
 from depalma.model.protocols.http_headers import HEARTBEAT_HEADER, LOGIN_HEADER, USER_AGENT
-from depalma.upgrades.previous_masters import is_earlier_master, with_versions
 
 if TYPE_CHECKING:
     from depalma.common.security.trust import Trust
@@ -170,7 +169,6 @@ class Endpoints:
         self._scheme = self.urls[0].partition("://")[0]
         self.leader = ""  #: the base URL that is asked first: the leader's own, or one that leads there
         self.seen = 0  #: version of the state, as last reported by a master
-        self.has_earlier_master = False  #: the last response came from a master of an earlier release
         self.logins = logins()
         self.user_agent = user_agent
         self.warn: Callable[[str], None] | None = log_warning  #: told once that the token ends soon
@@ -185,7 +183,6 @@ class Endpoints:
         headers = answer.headers
         self._avoid_until.pop(url, None)
         self._choose_leader(url, answer)
-        self.has_earlier_master = is_earlier_master(headers)
         if (expires := headers.get("depalma-token-expires")) and (warn := self.warn) is not None:
             self.warn = None
             warn(expiry_warning(expires))
@@ -540,7 +537,7 @@ def refusal(answer: Response) -> DepalmaError:
     if answer.status >= 500:
         return DepalmaError(f"the master failed: HTTP {answer.status}: {text}")
     code = str(problem.get("code") or ("not_authorised" if answer.status in (401, 403) else "rejected"))
-    return Rejected(with_versions(text, code, answer.headers), code=code, cause=str(problem.get("cause", "")))
+    return Rejected(text, code=code, cause=str(problem.get("cause", "")))
 
 
 def new_key() -> str:

@@ -1638,7 +1638,6 @@ class TaskFailureJson(TypedDict, total=False):
 class TaskFilesJson(TypedDict, total=False):
     files: list[ResultFileJson]
     more: bool
-    warning: str
     links: dict[str, str]
 
 

@@ -17,7 +17,6 @@ from depalma.master.state.queue.gangs import failed_members, members
 from depalma.master.state.steps import Steps, batches
 from depalma.master.state.task_states import CANCELLED, FAILED, FAILURES, FINAL_CODES, QUEUED, SUCCEEDED
 from depalma.model import JobSpec
-from depalma.model.machines.releases import RELEASE
 from depalma.model.submission.job_changes import MAX_EARLIER_REQUESTS, changed_spec, requests_of
 from depalma.upgrades.old_agents import release_needed_to_change
 
@@ -39,7 +38,7 @@ def change_problem(state: ClusterState, job: Job, changes: dict[str, Any], at: f
         advice = f"use `submit --like {job.id}`"
         return LogCommandRejected("bad_field", f"job {job.id} {why}, so its resources cannot be changed; {advice}")
     concerns_agents = _concerns_agents(state, job, spec)
-    needed = RELEASE if concerns_agents else 0  # An agent of another release cannot be sent the changed job.
+    needed = state.log_release if concerns_agents else 0  # An agent of an earlier release cannot be sent the job.
     if state.replays_before(7):  # Old rule: an agent takes the changes that its release knows.
         needed = release_needed_to_change(job.spec, spec, concerns_agents=concerns_agents)
     for name in sorted({attempt.host for attempt in job.running.values()}):

@@ -8,7 +8,6 @@ import pytest
 from depalma.agent.directory.agent_directory import opened_directory
 from depalma.agent.monitor import attempt_packages, stray_files
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX
-from depalma.agent.monitor.spawner import SlotDirectories
 from depalma.agent.workers.project_copy import COPY_SUFFIX
 
 
@@ -48,12 +47,3 @@ def test_a_link_in_place_of_the_parent_is_not_followed(parent, tmp_path):
         pass
     assert (clear(parent), os.listdir(parent)) == ("", [])
     assert (tmp_path / "elsewhere/precious").exists()
-
-
-def test_a_slot_that_is_planned_without_a_parent_leaves_its_neighbours_alone(tmp_path):
-    """That happens during an upgrade, as long as the monitor of 0.6 runs."""
-    slots, flat = SlotDirectories(str(tmp_path), 100), f"{tmp_path}/scratch/3"
-    (tmp_path / "scratch/4").mkdir()
-    slots.note_plan(3, flat.encode())
-    assert (slots.scratch_of(3), (tmp_path / "scratch/4").exists()) == (flat, True)
-    assert slots.scratch_of(5) == f"{tmp_path}/scratch/5/task"
