@@ -6,6 +6,7 @@ import os
 import signal
 import time
 from contextlib import suppress
+from itertools import product
 from pathlib import Path
 
 from chaos.scenarios.agents import is_up
@@ -24,10 +25,10 @@ _BUSY = "while :; do :; done"
 _WAIT_S = 240.0
 
 
-@scenario("F31", "512 busy slots on one core", short={"slots": 512, "times": 1}, whole={"slots": 512, "times": 5},
+@scenario("F31", "512 busy slots on one core", short={"slots": 512, "rounds": 2}, whole={"slots": 512, "rounds": 8},
           needs=("setpriv",), clients=1, floor=1.0, load={"pause_s": 0.2},
           settings={"lease_s": TIMES.stop_s, "heartbeat_s": TIMES.renew_s})  # fmt: skip
-def crowded_host(trial: Trial, slots: int, times: int) -> None:
+def crowded_host(trial: Trial, slots: int, rounds: int) -> None:
     """No task is killed for the load. But a host that is cut off or frozen still kills all before they may move."""
     # Root could change priorities faster than other accounts, and raise them.
     no_rights = ["setpriv", "--bounding-set", "-sys_admin,-sys_nice"]
@@ -39,14 +40,12 @@ def crowded_host(trial: Trial, slots: int, times: int) -> None:
     with trial.cluster.client(deadline_s=_WAIT_S) as shared:
         shared.set_host(HOST, slots=slots)
         with Client(trial.cluster.urls, token=shared.add_user("ann").token, deadline_s=_WAIT_S) as personal:
-            for _ in range(times):
-                for client in (shared, personal):
-                    with Crowd(trial, client, slots, all_at_once=False) as crowd:
-                        crowd.outlast_leases()
-                        crowd.cut_off()
-                    with Crowd(trial, client, slots, all_at_once=True) as crowd:
-                        crowd.outlast_leases()
-                        crowd.freeze()
+            kinds = list(product((shared, personal), (False, True), (Crowd.cut_off, Crowd.freeze)))
+            # The first and the last kind differ in everything, so two rounds try each choice.
+            for client, all_at_once, fault in [kinds[-1], *kinds[:-1]][:rounds]:
+                with Crowd(trial, client, slots, all_at_once=all_at_once) as crowd:
+                    crowd.outlast_leases()
+                    fault(crowd)
 
 
 class Crowd:
