@@ -94,9 +94,20 @@ def test_files_that_cannot_be_kept_fail_clearly(cluster: LocalCluster, client: C
     assert refusal.value.code == "files_not_stored"
     assert stays(client, gone)["left files"].startswith("not kept")
 
-    linked = shell(client, "ln -s /etc/passwd out", keep=True).wait(60)
-    assert linked.state == "failed"
-    assert "name the files that you need with --output" in linked.view().reason
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_links_cost_a_kept_job_no_file(client: Client, tmp_path: Path, is_late: bool) -> None:
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data/rows").write_text("1\n")
+    client.add_data("rows", tmp_path / "data")
+    line = "ln -s /etc/passwd log; mkdir work; ln -s ../rows/rows work/in; cat work/in >model"
+    job = shell(client, line, data=["rows"], keep=not is_late).wait(60)
+    client.set_jobs(job, keep=True)
+
+    got = job.outputs(tmp_path / "got")
+    assert (job.state, files_in(got)) == ("succeeded", {"model": "1\n"})
+    assert str((got / "log").readlink()) == r"a link to '\etc\passwd'"
+    assert shell(client, "cat in/log", inputs=[f"job:{job.id}=in"]).wait(60).state == "failed"
 
 
 def test_a_host_is_not_removed_before_the_files_of_kept_jobs_are_stored(
@@ -134,7 +145,15 @@ def test_a_full_store_is_named_and_a_backup_has_what_fitted(fresh_cluster: Call,
         with pytest.raises(Rejected, match=f"job {large.id} is kept, but .* cannot be stored"):
             client.set_jobs(large, keep=True)
         assert (large.outputs(tmp_path / "large") / "model").stat().st_size == 12 * 2**20
+        gone = shell(client, "echo 1 >model").wait(60)
+        remove_left_files(cluster, gone.id)
+        with pytest.raises(Rejected, match="have been removed"):
+            client.set_jobs(gone, keep=True)
     (tmp_path / "backup").mkdir()
     words = ["--masters", cluster.masters[0], "--token-file", str(cluster.token_file), "snapshot", "save", "--blobs"]
-    subprocess.run([sys.executable, "-m", "depalma.ctl", *words, str(tmp_path / "backup/state")], check=True)
+    argv = [sys.executable, "-m", "depalma.ctl", *words, str(tmp_path / "backup/state")]
+    saved = subprocess.run(argv, capture_output=True, text=True, check=False)
+    # No backup can have the files that are gone, so only the others make it fail.
+    assert saved.returncode == 1
+    assert f"lacks data of kept job {large.id}, and has all the rest: files of a kept job" in saved.stderr
     assert sum(path.stat().st_size for path in (tmp_path / "backup").rglob("*") if path.is_file()) > 3 * 2**20

@@ -16,7 +16,6 @@ from pathlib import Path
 
 from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.blobs.trees import FETCH_FOR_S
-from depalma.agent.directory import scratch_walk
 from depalma.agent.directory.agent_directory import remove_recursively
 from depalma.agent.leftovers import leftover_files
 from depalma.common.files import merging, task_files, walker
@@ -27,7 +26,6 @@ from depalma.model.protocols.blobs import (
     FILES_GONE,
     NOT_PACKED,
     PACKED_FOR_S,
-    LeftBy,
     PackDataSet,
     Packed,
     PackLeftFiles,
@@ -98,11 +96,11 @@ class JobPacker:
                 await self._blobs.upload(order.digest)
                 return Reply(packed=Packed(order.digest))
             async with self._workplace() as place:
-                await asyncio.to_thread(self._restore, order.left, place / "files")
+                await asyncio.to_thread(self._restore, order, place / "files")
                 if isinstance(order, PackDataSet):
                     packed = await self._pack_data_set(order, place)
                 else:
-                    await asyncio.to_thread(_write_archive, place / "files", place / "blob")
+                    await asyncio.to_thread(leftover_files.write_archive, place / "files", place / "blob")
                     archive = await self._blobs.adopt(place / "blob", durable=False, is_own=True)
                     packed = Packed(archive.digest, archive.size_bytes)
                 pins.enter_context(self._blobs.cache.pinned(packed.digest))
@@ -122,11 +120,12 @@ class JobPacker:
         finally:
             await asyncio.to_thread(remove_recursively, place)
 
-    def _restore(self, left: Iterable[LeftBy], top: Path) -> None:
+    def _restore(self, order: PackLeftFiles | PackDataSet, top: Path) -> None:
         """Links the attempts' leftover files below `top` under their names. Errors: Incomplete, OSError."""
         top.mkdir()
-        for attempt, directory in left:
-            leftover_files.restore(self._output, attempt, top / directory)
+        for_keep = isinstance(order, PackLeftFiles) and order.for_keep
+        for attempt, directory in order.left:
+            leftover_files.restore(self._output, attempt, top / directory, for_keep=for_keep)
 
     async def _pack_data_set(self, order: PackDataSet, place: Path) -> Packed:
         """Merges a job's output archives and leftover files, later over earlier, into a data set in the cache."""
@@ -143,13 +142,6 @@ class JobPacker:
         await asyncio.to_thread(_write_tree, packer, manifest, place / "blob")
         await self._blobs.cache.chunked.adopt(place / "blob", manifest)
         return Packed(manifest.digest, manifest.size_bytes, packer.files, packer.size_bytes)
-
-
-def _write_archive(directory: Path, target: Path) -> None:
-    # Directories with contents were made just now. Without their times, packing again gives the same blob.
-    members = [(found.name, found) for found in walker.walk(str(directory)) if scratch_walk.is_leaf(found)]
-    with target.open("wb") as file:
-        task_files.write_archive(members, file, os.path.realpath(directory), compact=True)
 
 
 def _lay_out(packer: TreePacker, directory: Path) -> Manifest:

@@ -90,8 +90,9 @@ class AttemptBook:
         due = report.tail is not None and report.tail.is_due
         directory = report.directory if report.directory is not None and report.directory.is_due else None
         # `keep` is looked at only now, since it can be set late, and must not change where and how a task starts.
-        wanted = attempt.job.spec.outputs or (("**",) if attempt.job.spec.keep and directory else ())
-        outputs = wanted if report.outcome in ("succeeded", "pruned") else ()
+        is_done = report.outcome in ("succeeded", "pruned")
+        stores_left = is_done and attempt.job.spec.keep and not attempt.job.spec.outputs and directory is not None
+        outputs = attempt.job.spec.outputs if is_done else ()
         blames = outcomes.may_be_neighbours_fault(attempt, report)
         if not (result.digest or outputs or due or directory or attempt.exit_version or blames):
             self.drop(attempt)
@@ -118,11 +119,12 @@ class AttemptBook:
                 named,
                 may_lack,
                 blames,
+                stores_left,
             )
         )
         # A failed commit makes a success a failure, and a good one makes the checkpoint exit code a move.
         commit_decides = commits and report.outcome in ("succeeded", "failed")
-        if not (result.digest or outputs or commit_decides):
+        if not (result.digest or outputs or stores_left or commit_decides):
             # Its outcome is certain: if this agent dies now, its monitor reports it, and only the output is lost.
             tail = _OUTPUT_LOST if due else report.tail
             provisional = msgspec.structs.replace(outcomes.with_notes(attempt, report), tail=tail)

@@ -560,6 +560,7 @@ class Upload(Action, frozen=True):
     named_files: tuple[str, ...] = ()  #: patterns of its outputs; what is not uploaded of them stays on this host
     may_lack_outputs: bool = False  #: another member of its gang may write them, which the masters check
     blames_neighbours: bool = False  #: it has failed on a shared card, so first look whether another task is at fault
+    stores_left_files: bool = False  #: the files of `directory` are its outputs, since its job is kept and names none
 
 
 class KeepReports(Action, frozen=True):

@@ -28,9 +28,9 @@ from msgspec.structs import replace
 from depalma.agent.directory import scratch_walk
 from depalma.agent.directory.agent_directory import read_slice, remove_recursively
 from depalma.agent.leftovers.tool_caches import ToolCaches
-from depalma.common.files import links
+from depalma.common.files import links, task_files
 from depalma.common.files.names import listed
-from depalma.common.files.walker import Found, look_at, shared_inode
+from depalma.common.files.walker import Found, look_at, shared_inode, walk
 from depalma.common.files.writer import Attributes, BadEntry, DirectoryWriter
 from depalma.model import AttemptRef
 from depalma.model.data.path_claims import OWN_DIRECTORY
@@ -40,6 +40,9 @@ ENDING = ".files"
 _OURS = (".depalma/exit", ".depalma/steps/")  #: the FIFO of ctl/interactive.py, and the state of srun
 _MOST_FILES = 100_000
 _LISTED, _NAME_CHARACTERS = 5, 100
+#: How the `problem` of a link begins, also in the indexes that earlier releases have written.
+_LINK_TO = "a link to "
+_LINK_CHARACTERS = 255
 
 
 class Incomplete(Exception):
@@ -178,7 +181,7 @@ def describe(entry: Found, former_path: str) -> LeftoverFile:
         inside = links.target_of(entry.name, entry.link, former_path)
         link = "" if inside is None else quote(os.fsencode(links.safe_text(entry.name, entry.link, inside)))
         # A reader that makes no links tells its user the `problem`.
-        return LeftoverFile(name, problem=f"a link to {entry.link!a}", link=link)
+        return LeftoverFile(name, problem=f"{_LINK_TO}{entry.link!a}", link=link)
     if entry.problem:
         return LeftoverFile(name, problem=entry.problem)
     if entry.is_directory:
@@ -209,13 +212,16 @@ def _move(entry: Found, target: Path, number: int, former_path: str) -> Leftover
     return file
 
 
-def restore(output: Path, ref: AttemptRef, target: Path) -> None:
-    """Gives the files of an attempt their names again, as hard links below `target`. Errors: Incomplete, OSError."""
+def restore(output: Path, ref: AttemptRef, target: Path, *, for_keep: bool = False) -> None:
+    """Gives the files of an attempt their names again, as hard links below `target`. Errors: Incomplete, OSError.
+
+    A link that leads out of the directory is an error. But `for_keep` it must not cost the other files, so it becomes a
+    broken link that says where it led. Whoever opens that still fails.
+    """
     directory, whose = directory_of(output, ref), f"the files that task {ref[0]}.{ref[1]} left"
-    advice = (
-        "run that job again, and name its files with --output; "
-        f"if its named outputs are enough, use `depalmactl data add NAME job:{ref[0]}` and --data NAME"
-    )
+    advice = "run that job again, and name its files with --output"
+    if not for_keep:
+        advice += f"; if its named outputs are enough, use `depalmactl data add NAME job:{ref[0]}` and --data NAME"
     target.mkdir(parents=True, exist_ok=True)
     writer, left_out = DirectoryWriter(target), {}
     try:
@@ -228,6 +234,8 @@ def restore(output: Path, ref: AttemptRef, target: Path) -> None:
                 writer.add_link(name, os.fsdecode(unquote_to_bytes(file.link)), ended_ns)
             elif file.is_directory:
                 writer.add_directory(name, Attributes(file.mode, file.modified_ns))
+            elif for_keep and file.problem.startswith(_LINK_TO):
+                writer.add_link(name, file.problem.replace("/", "\\")[:_LINK_CHARACTERS], ended_ns)
             elif file.problem:
                 left_out[name] = file.problem
             else:
@@ -240,6 +248,14 @@ def restore(output: Path, ref: AttemptRef, target: Path) -> None:
         raise Incomplete(f"{whose} are damaged ({error}); {advice}") from error
     if left_out:
         raise Incomplete(f"{whose} lack {listed(left_out)}; replace links by copies (cp -L), {advice}")
+
+
+def write_archive(directory: Path, target: Path) -> None:
+    """Packs a directory that `restore` has filled. Errors: ArchiveError, OSError."""
+    # Directories with contents were made just now. Without their times, packing again gives the same blob.
+    members = [(found.name, found) for found in walk(str(directory)) if scratch_walk.is_leaf(found)]
+    with target.open("wb") as file:
+        task_files.write_archive(members, file, os.path.realpath(directory), compact=True)
 
 
 def _add_file(writer: DirectoryWriter, found: Found, size_bytes: int) -> None:

@@ -174,7 +174,7 @@ class Monitor:
             self.handle(self._backlog.popleft())
 
     def keep_up(self) -> None:
-        """Does what must not wait behind work. Every loop over tasks calls it, since one may take longer than a lease.
+        """Does what must not wait behind work. The loops that start, finish and list tasks call it at each step.
 
         It takes renewals and passes them on, answers pings, and keeps the tasks from taking all of the processors. It
         neither starts nor ends a process, so the tables do not change under its caller.

@@ -21,6 +21,8 @@ CROWD_PER_CORE = 32
 #: The kernel lets those without CAP_SYS_ADMIN change one autogroup in this time.
 _AUTOGROUP_S = 0.1
 _LOOK_S = 1.0
+#: So few sessions leave the agent enough time, and are not stopped for a crowd that may be on other cores.
+_HARMLESS = 4
 _LOWEST = 19
 #: Numbers of the system call `ioprio_set`, which the C library lacks; elsewhere the I/O priority stays as it is.
 _IOPRIO_SET = {"x86_64": 251, "aarch64": 30, "riscv64": 30, "ppc64le": 273}.get(os.uname().machine, -1)
@@ -99,7 +101,7 @@ class TaskPriorities:
         stopped until its turn has come. Returns whether one was continued.
         """
         is_refused = has_continued = False
-        holds = bool(self._waiting) and is_crowded()
+        holds = len(self._waiting) > _HARMLESS and is_crowded()
         for process, is_held in list(self._waiting.items()):
             if process.status is not None:
                 del self._waiting[process]

@@ -43,6 +43,7 @@ from depalma.agent.scratch.scratch_layout import InputFiles, ScratchLayout, remo
 from depalma.common.files import merging, task_files, walker
 from depalma.common.files.task_files import Hashes
 from depalma.common.files.walker import Found
+from depalma.errors import ArchiveError
 from depalma.model import AttemptRef
 from depalma.model.data.checkpoints import OUTPUTS_DIRECTORY
 from depalma.model.data.working_directory import DirectoryReport
@@ -267,6 +268,23 @@ class StagingDirectory:
         )
         outputs.add_matching(globs)
         return outputs
+
+    def pack_left_files(self, ref: AttemptRef) -> Path:
+        """Makes an archive of what `keep_rest` has kept, for a job with `keep`. Errors: ArchiveError, OSError."""
+        archive = self._root / f"{name_of(ref)}.outputs"
+        place = Path(tempfile.mkdtemp(prefix=".", dir=self._root))
+        try:
+            leftover_files.restore(self._output, ref, place / "files", for_keep=True)
+            leftover_files.write_archive(place / "files", place / "archive")
+            return (place / "archive").rename(archive)
+        except leftover_files.Incomplete as error:
+            raise ArchiveError(str(error)) from error
+        finally:
+            remove_recursively(place)
+
+    def has_left_files(self, ref: AttemptRef) -> bool:
+        """Returns whether `keep_rest` has kept anything of an attempt, also under an earlier agent."""
+        return (leftover_files.directory_of(self._output, ref) / "index").exists()
 
     def note_outputs_stored(self, ref: AttemptRef) -> None:
         """Notes that the cluster has an attempt's packed outputs, so that they need not be kept as leftover files."""

@@ -88,7 +88,7 @@ class TaskData:
             await self._upload(action, checkpoint_problem, pins)
         if action.directory:
             await asyncio.to_thread(self._staging.remove_rest, action.attempt)
-        if action.outputs or action.digest:
+        if action.outputs or action.digest or action.stores_left_files:
             self.evict()
 
     async def _upload(self, action: ev.Upload, checkpoint_problem: str, pins: contextlib.ExitStack) -> None:
@@ -97,14 +97,19 @@ class TaskData:
         outputs: Payload | None = None
         result: Payload | None = None
         unwritten: tuple[int, ...] = ()
+        directory = None
         try:
             packed = None
-            if action.outputs and not checkpoint_problem:  # Such a problem fails the attempt, so its files stay here.
+            if action.stores_left_files and action.directory and not checkpoint_problem:
+                directory = await asyncio.to_thread(self._staging.keep_rest, action.attempt, action.directory)
+                if self._staging.has_left_files(action.attempt):
+                    packed = await asyncio.to_thread(self._staging.pack_left_files, action.attempt)
+            elif action.outputs and not checkpoint_problem:  # Such a problem fails the attempt, so its files stay here.
                 packed, unwritten = await self._pack_outputs(action)
             outputs, result = await self._store(action, pins, packed)
         except ArchiveError as error:
             problem, code = f"the output files cannot be kept: {error}", "bad_outputs"
-            if action.outputs == ("**",):  # as with `reuse` and `keep`
+            if action.outputs == ("**",):  # as `reuse` sets it
                 problem += "; name the files that you need with --output"
         except (BlobUnavailable, OSError) as error:
             problem = f"the result was lost: {error}"
@@ -117,9 +122,8 @@ class TaskData:
         tail = await self._tails.keep(action.attempt) if action.tail else None
         self._deliver(ev.FilesStored(action.attempt))
         named = action.named_files if problem or outputs is None else ()
-        directory = action.directory and await asyncio.to_thread(
-            self._staging.keep_rest, action.attempt, action.directory, named
-        )
+        if action.directory and directory is None:
+            directory = await asyncio.to_thread(self._staging.keep_rest, action.attempt, action.directory, named)
         self._deliver(
             ev.Uploaded(
                 action.attempt,

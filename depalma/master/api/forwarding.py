@@ -146,6 +146,8 @@ class Forwarder:
                     del self._pending[until]
         except (aiohttp.ClientError, TimeoutError, ConnectionError) as error:
             if response is not None and response.prepared:
+                if request.transport is None or request.transport.is_closing():
+                    return response  # The client has gone, as it does when it has the whole of a late response.
                 raise ConnectionResetError("the leader closed the connection in the middle of its response") from error
             raise _problem(error, leader, maybe_done=write and sent.begun) from error
 

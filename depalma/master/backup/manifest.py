@@ -14,6 +14,8 @@ from depalma.master.state.snapshot.new_cluster import JOBS_ROUND, NUMBERS_JUMP
 #: This many of the newest backups are kept, besides one for each day.
 KEEP_NEWEST = 3
 _DAY_S = 86_400
+#: The reason for the lack of an owner that `has_unstored_files`.
+NOT_STORED_YET = "files of a kept job are not stored yet (see: depalmactl show)"
 
 #: Values of both types become parts of paths, so their patterns exclude slashes and `..`.
 Digest = Annotated[str, Meta(pattern=r"\A[0-9a-f]{64}\Z")]
@@ -37,6 +39,7 @@ class Owner(Struct, frozen=True):
     name: str  #: such as `job 42` or `data set images`
     blobs: tuple[Digest, ...]
     is_kept: bool = False  #: a job with `--keep`, or one that such a job has read
+    has_unstored_files: bool = False  #: it is kept, but files that its tasks have left are still only on their hosts
 
 
 class Manifest(Struct, frozen=True, kw_only=True):
@@ -74,8 +77,9 @@ class Manifest(Struct, frozen=True, kw_only=True):
 
     @property
     def lacks(self) -> list[Owner]:
-        """The jobs and data sets of which the backup lacks a blob, kept jobs first."""
-        return [owner for owner in self.owners if any(digest not in self.chunked_blobs for digest in owner.blobs)]
+        """The jobs and data sets of which the backup lacks a blob or files, kept jobs first."""
+        has = self.chunked_blobs.keys()
+        return [owner for owner in self.owners if owner.has_unstored_files or not has >= set(owner.blobs)]
 
     @property
     def has_failed(self) -> bool:

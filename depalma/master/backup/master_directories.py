@@ -247,7 +247,7 @@ def _found(
         term=founding.term,
         requeued=requeued,
         next_job=machine.state.next_job,
-        only_on_hosts=tuple(owner.name for owner in owners),
+        only_on_hosts=tuple(owner.name for owner in owners if owner.blobs),
         closed=closed,
     )
 

@@ -27,8 +27,9 @@ from depalma.master.blobs.attached import (
 )
 from depalma.master.blobs.backup import BackupDamaged, BlobFile, StoredBlob, check, read_blobs
 from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.jobs import Job
 from depalma.master.state.machine import ClusterStateMachine
-from depalma.master.state.queries.lasting_jobs import kept_with_sources
+from depalma.master.state.queries.lasting_jobs import all_unstored_files, kept_jobs, kept_with_sources
 from depalma.master.state.snapshot.new_cluster import blobs_of_job
 from depalma.master.state.steps import at_once
 from depalma.model.data.attachments import Table
@@ -132,10 +133,11 @@ def owners_of(state: ClusterState, digests: Collection[str], table: Callable[[st
     """Returns what these blobs belong to: first kept jobs, then data sets, then the other jobs.
 
     Among jobs, unfinished ones come first, whose checkpoints are soon replaced, and then the newest. `table` gives the
-    attachments that a blob names.
+    attachments that a blob names. Kept jobs whose left files have yet to become blobs are always among them.
     """
     wanted = set(digests)
-    if not wanted:
+    unstored = {job.id for job in at_once(kept_jobs(state)) if _has_unstored_files(state, job)}
+    if not (wanted or unstored):
         return ()
     kept = at_once(kept_with_sources(state))
     owners = [Owner(f"data set {name}", (each.tree.digest,)) for name, each in state.data_sets.items()]
@@ -143,11 +145,16 @@ def owners_of(state: ClusterState, digests: Collection[str], table: Callable[[st
     of_data_sets = {owner.blobs[0] for owner in owners}
     for job in sorted(state.jobs.values(), key=lambda job: (job.is_final, -job.id)):
         own = wanted.intersection(blobs_of_job(job)) | wanted & attachments_in(payloads_of_job(job), table)
-        if own := own if job.id in kept else own - of_data_sets:
-            owners.append(Owner(f"job {job.id}", tuple(sorted(own)), job.id in kept))
+        if (own := own if job.id in kept else own - of_data_sets) or job.id in unstored:
+            owners.append(Owner(f"job {job.id}", tuple(sorted(own)), job.id in kept, job.id in unstored))
     if rest := wanted.difference(*(owner.blobs for owner in owners)):
         owners.append(Owner("the code log or a schedule", tuple(sorted(rest))))
     return tuple(sorted(owners, key=lambda owner: not owner.is_kept))
+
+
+def _has_unstored_files(state: ClusterState, job: Job) -> bool:
+    """Returns whether a host of the cluster has files of a kept job that could be stored, and are not."""
+    return any(left.host in state.hosts and not left.is_beyond_keeping for left in at_once(all_unstored_files(job)))
 
 
 def _sorted(counts: Counter[str]) -> dict[str, int]:

@@ -23,7 +23,7 @@ from depalma.errors import DepalmaError
 from depalma.master.backup.copying import copy, mount_point
 from depalma.master.backup.directory import DIRECTORY, ENDING, BackupDirectory, copy_name, read_manifest
 from depalma.master.backup.hosted_blobs import Downloads, Source, commit_with_hosted
-from depalma.master.backup.manifest import Manifest, indispensable, kept
+from depalma.master.backup.manifest import NOT_STORED_YET, Manifest, indispensable, kept
 from depalma.master.backup.saving import NewBackup
 from depalma.master.backup.secrets_removal import without_variables
 from depalma.master.backup.worker_process import CopyRequest, Outcome, Request, SaveRequest
@@ -122,6 +122,7 @@ def _gap(made: Manifest, reasons: list[str]) -> BackupGap | None:
     names = ("a data set" if one.name.startswith("data set") else "kept " * one.is_kept + one.name for one in lacks)
     named = list(dict.fromkeys(names))
     more = f" and {len(named) - _MOST_NAMED} more" if len(named) > _MOST_NAMED else ""
+    reasons = reasons + [NOT_STORED_YET] * any(one.has_unstored_files for one in lacks)
     why = f", because {' or '.join(reasons)}" if reasons else ""
     return BackupGap(
         text=f"the newest backup lacks data of {', '.join(named[:_MOST_NAMED])}{more}{why}",

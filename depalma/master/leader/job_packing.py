@@ -47,8 +47,8 @@ class _NotFromHost(BadBlob):
 
 
 async def pack_left_files(links: HostLinks, host: str, left: list[LeftBy], reader: str = "") -> Packed:
-    """Has `host` pack the files that attempts have left there, and lets any `reader` host fetch the archive."""
-    packed = await _ask(links, host, PackLeftFiles(tuple(left)))
+    """Has `host` pack the files that attempts have left there: for the host `reader`, or without one for `keep`."""
+    packed = await _ask(links, host, PackLeftFiles(tuple(left), for_keep=not reader))
     if packed.digest and reader:
         links.locations.allow(reader, packed.digest)
     return packed

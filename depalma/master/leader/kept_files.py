@@ -8,6 +8,7 @@ follows from the state, so a new leader goes on.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -127,6 +128,9 @@ class KeptFiles:
                 if work.next_try is not None:
                     work.next_try.cancel()
                 work.next_try = asyncio.get_running_loop().call_later(_AGAIN_S, self.try_again, job.id)
+            elif not left.is_beyond_keeping:  # Otherwise every later backup would fail for want of these files.
+                with contextlib.suppress(Rejected, NotLeader, OutcomeUnknown):
+                    await context.execute(StoreLeftFiles(attempt, None, context.wall()))
 
 
 async def _durable_archive(blobs: BlobService, host: str, left: LeftBy) -> Payload:

@@ -279,10 +279,15 @@ class Completions(Sequence[int]):
         )  # fmt: skip
         self.add(index, astuple(outcome), None, at, other._results[row], other._tails[row] if other._tails else None)
 
-    def add_outputs(self, index: int, outputs: Payload) -> None:
-        """Gives a finished task outputs. Its former outcome stays in the table, since others may share it."""
+    def note_kept_files(self, index: int, outputs: Payload | None) -> None:
+        """Gives a finished task its left files as outputs, or with None notes that these are gone.
+
+        Its former outcome stays in the table, since others may share it.
+        """
         row = self._ordinals[index - self._first] - 1
         outcome = replace(self._table[self._outcomes[row]], outputs=outputs)
+        if outputs is None and outcome.directory is not None:
+            outcome = replace(outcome, directory=replace(outcome.directory, is_beyond_keeping=True))
         self._outcomes[row] = self._add_outcome(outcome, astuple(outcome))
 
     def add_usage(self, cpu_s: float, peak_memory_bytes: int) -> None:

@@ -25,6 +25,7 @@ class DirectoryReport(Struct, frozen=True, array_like=True, gc=False):
     names: tuple[str, ...] = ()  #: the first of them; none if there are only caches and empty directories
     is_due: bool = False  #: the scratch directory is still to be looked at
     has_killed_processes: bool = False  #: it succeeded while processes of it still ran; its `error` names them
+    is_beyond_keeping: bool = False  #: its job is kept, but the host no longer has all of these files
 
 
 class LeftoverFiles(Struct, frozen=True):

@@ -218,6 +218,7 @@ class PackLeftFiles(_Message, frozen=True):
     """Make an archive of these files. The reply has `packed`."""
 
     left: tuple[LeftBy, ...]
+    for_keep: bool = False  #: a link that leads out of a directory is stored as a broken one, and is no error
 
 
 class PackDataSet(_Message, frozen=True):

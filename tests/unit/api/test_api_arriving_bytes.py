@@ -170,7 +170,7 @@ async def test_every_route_limits_a_body_without_a_length_and_refuses_a_compress
     ("pattern", "allowed"),
     [
         (
-            r"request\.(content\b|(read|text|json|post|multipart)\()",
+            r"request\.(content\b(?!\.is_eof)|(read|text|json|post|multipart)\()",
             {"body_budget.py", "bulk_bodies.py", "request_parsing.py"},
         ),
         (r"(blobs|store)\.put(_bytes)?\(", {"plain_uploads.py"}),

@@ -135,6 +135,14 @@ async def test_a_schedule_behind_a_held_job_is_an_alert(lab: Lab) -> None:
     await lab("ann", "POST /v1/jobs/hold", {"jobs": [job]})
     assert await alerts() == ["Schedule t will not run until somebody acts."]
     assert f"{job}, is held" in (await lab("ann", "GET /v1/schedules/t"))["problem"]
+    await lab("ann", "POST /v1/jobs/release", {"jobs": [job]})
+    await lab("ann", "POST /v1/jobs/suspend", {"jobs": [job]})
+    assert f"{job}, is suspended" in (await lab("ann", "GET /v1/schedules/t"))["problem"]
+    await lab("ann", "POST /v1/jobs/resume", {"jobs": [job]})
+    assert await alerts() == []
+
+    await lab("ann", "POST /v1/jobs/set", {"jobs": [job], "changes": {"gpus": 1}})
+    assert f"{job}, can never start" in (await lab("ann", "GET /v1/schedules/t"))["problem"]
 
 
 async def test_without_users_tasks_read_all_jobs(bench) -> None:

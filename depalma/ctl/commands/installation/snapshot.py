@@ -92,6 +92,7 @@ def save(session: CliSession, file: Path, blobs: bool, for_others: bool, force: 
         raise failures.Failure(f"{file} exists; --force replaces it", code="exists")
     if blobs and for_others:
         raise click.UsageError("--blobs and --for-others exclude each other: blobs are arguments, results and code")
+    from depalma.master.backup.manifest import NOT_STORED_YET
     from depalma.master.backup.secrets_removal import remove_secrets
     from depalma.master.backup.snapshot_inspection import inspect
 
@@ -119,6 +120,7 @@ def save(session: CliSession, file: Path, blobs: bool, for_others: bool, force: 
         _tell_blobs(session, value)
     if blobs and found.lacks:
         owners = listed(["kept " * owner.is_kept + owner.name for owner in found.lacks], limit=10)
+        reasons += [NOT_STORED_YET] * any(owner.has_unstored_files for owner in found.lacks)
         message = f"{file} lacks data of {owners}, and has all the rest: {'; '.join(reasons[:3])}"
         if has_failed:
             raise failures.Failure(message, code="blobs_missing")

@@ -17,7 +17,8 @@ from depalma.master.api.schemas import Empty
 from depalma.master.api.submission import prepare_spec
 from depalma.master.leader.timers import zone_of
 from depalma.master.state.commands import AddSchedule, RemoveSchedule
-from depalma.master.state.handlers.schedules import schedule_obstacle, schedule_problem
+from depalma.master.state.handlers.schedules import schedule_problem
+from depalma.master.state.queries.schedule_obstacles import schedule_obstacle
 from depalma.master.state.queries.views import command_of
 from depalma.model import JobSpec, ScheduleView
 from depalma.model.data.submit_directory import statement_of

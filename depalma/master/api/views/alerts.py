@@ -11,8 +11,8 @@ from msgspec import Struct
 from depalma.master.api.context import Api
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.routes.cluster import master_views
-from depalma.master.state.handlers.schedules import schedule_obstacle
 from depalma.master.state.hosts import Host
+from depalma.master.state.queries.schedule_obstacles import schedule_obstacle
 from depalma.master.state.queries.waits import awaiting_room_by_user
 from depalma.model import MasterView
 from depalma.model.text.amounts import counted

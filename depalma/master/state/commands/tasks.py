@@ -165,7 +165,7 @@ class StoreLeftFiles(LogCommand, frozen=True, tag="task.store_left_files"):
     """Makes a stored archive of the files that a task's last attempt has left its outputs, since its job is kept."""
 
     attempt: AttemptRef
-    archive: Payload
+    archive: Payload | None  #: None notes that there can be none, since files are gone
     at: float
 
 

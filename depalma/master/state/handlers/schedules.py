@@ -122,21 +122,9 @@ def _lost_data(state: ClusterState, schedule: Schedule) -> str:
     return ""
 
 
-def _refusal(state: ClusterState, schedule: Schedule, *, is_private: bool) -> str:
+def refusal_of_run(state: ClusterState, schedule: Schedule, *, is_private: bool) -> str:
+    """Returns why the user who added a schedule could not submit its job or use its data now; empty if they could."""
     return _lost_permission(state, schedule) or (_lost_data(state, schedule) if is_private else "")
-
-
-def schedule_obstacle(state: ClusterState, schedule: Schedule, *, is_private: bool) -> str:
-    """Returns why a schedule skips its runs until a person acts; empty if it does not. Everybody may see this.
-
-    `is_private` is as in `TickSchedule`.
-    """
-    if refused := _refusal(state, schedule, is_private=is_private):
-        return refused
-    last = state.jobs.get(schedule.last_job)
-    if schedule.overlap == "skip" and last is not None and last.held and not last.is_final:
-        return f"its last job, {last.id}, is held; release or cancel it"
-    return ""
 
 
 def tick_schedule(state: ClusterState, command: TickSchedule) -> Applied | LogCommandRejected:
@@ -157,7 +145,7 @@ def tick_schedule(state: ClusterState, command: TickSchedule) -> Applied | LogCo
     detail: Detail = {"schedule": schedule.name, "tick_at": command.tick_at}
     busy = schedule.overlap == "skip" and last is not None and not last.is_final
     schedule.next_at, schedule.last_at = command.next_at, command.tick_at
-    refused = _refusal(state, schedule, is_private=command.is_private)
+    refused = refusal_of_run(state, schedule, is_private=command.is_private)
     if not command.run or busy or refused:
         schedule.skipped += 1
         reason = f"job {schedule.last_job} still lives" if busy else "missed, and not made up for"

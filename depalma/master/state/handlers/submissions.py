@@ -184,12 +184,13 @@ def store_left_files(state: ClusterState, command: StoreLeftFiles) -> Applied | 
     job = state.jobs.get(job_id)
     if job is None:
         return _unknown(job_id)
-    if wrong := bad_digest("archive.digest", command.archive.digest) or payload_problem("archive", command.archive):
+    archive = command.archive
+    if archive and (wrong := bad_digest("archive.digest", archive.digest) or payload_problem("archive", archive)):
         return wrong
     ended = job.outcome(index)
     if not stores_left_files(job) or ended is None or ended.attempt != number or not ended.directory or ended.outputs:
         return LogCommandRejected("wrong_state", f"task {job_id}.{index} has no such files to be stored")
-    job.done.add_outputs(index, command.archive)
+    job.done.note_kept_files(index, archive)
     state.changes.jobs.add(job_id)
     return Applied(None, state.version)
 

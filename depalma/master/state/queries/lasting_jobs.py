@@ -58,6 +58,7 @@ class UnstoredFiles(NamedTuple):
     attempt: int
     host: str
     size_bytes: int
+    is_beyond_keeping: bool  #: the host has said that some are gone
 
 
 def is_kept(job: Job) -> bool:
@@ -75,7 +76,7 @@ def unstored_files(job: Job, start: int, stop: int) -> Iterator[UnstoredFiles]:
     for index, outcome, _, _ in job.done.attempts(start, stop) if job.done.has_directories else ():
         left = outcome.directory
         if outcome.outputs is None and left is not None and (left.names or left.files_bytes):  # not empty directories
-            yield UnstoredFiles(index, outcome.attempt, outcome.host, left.files_bytes)
+            yield UnstoredFiles(index, outcome.attempt, outcome.host, left.files_bytes, left.is_beyond_keeping)
 
 
 def all_unstored_files(job: Job) -> Steps[list[UnstoredFiles]]:
