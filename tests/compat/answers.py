@@ -135,6 +135,8 @@ def differences(expected: Any, found: Any, where: str = "") -> Iterator[str]:
                 yield from differences(variables, found.get(name, {}), f"{where} {name}")
             elif name == "argv" and found.get("line"):
                 yield from differences(value, [found["shell"], "-c", found["line"]], f"{where} {name}")
+            elif name == "absent" and found.get("withdrawn_by"):
+                continue  # Since 0.8, no host lacks an entry of the code log that a rollback has passed over.
             elif name in found:
                 if name == "command" and value == _without_quotes(found[name]):
                     continue

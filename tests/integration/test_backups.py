@@ -368,7 +368,9 @@ async def test_a_revocation_is_saved_at_once_while_the_second_place_hangs(
 )
 def test_what_doctor_says(fields: dict[str, object], expected: list[tuple[str, str]]) -> None:
     backup = {"every_s": 3600, "age_s": None, "problem": "", "copy_to": "", "copy_age_s": None, "copy_problem": ""}
-    found = backup_findings([{"id": "m1", "backup": backup | {"gap": None} | fields}, {"id": "gone", "backup": None}])
+    found = backup_findings(
+        [{"id": "m1", "backup": backup | {"gap": None, "copy_gap": None} | fields}, {"id": "gone", "backup": None}]
+    )
     for (status, _, detail), (wanted, words) in zip(found, expected, strict=True):
         assert status == wanted
         assert words in detail

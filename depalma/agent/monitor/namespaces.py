@@ -61,20 +61,25 @@ def enter_view(view: dict[str, str], id_map: int = -1, fresh: str = "") -> None:
     _mount("devpts", "/dev/pts", "devpts", _NO_SUID | _NO_EXEC, "newinstance,ptmxmode=666,mode=600")
     # The paths to show are opened first, because the mounts below may cover them.
     sources = {path: os.open(path, os.O_PATH) for path, access in view.items() if access not in (HIDDEN, FRESH)}
+    are_directories = {path: os.path.isdir(path) for path in view}
+
+    def make_mount_points(below: str, top: str = "") -> None:
+        for path in (path for path in view if path.startswith(f"{below}/")):
+            _make_mount_point(top + path, is_directory=are_directories[path])
+
     covers = []
     umask = os.umask(0o022)
     for path, access in view.items():
         if access == FRESH and fresh and not path.startswith("/dev/"):
             os.makedirs(fresh + path, exist_ok=True)
-            # The mount points are made now, since an idmapped mount lets only the user make files.
-            for below in (other for other in view if other.startswith(f"{path}/")):
-                _make_mount_point(fresh + below, is_directory=os.path.isdir(below))
+            make_mount_points(path, fresh)  # Later the mount may be idmapped, which lets only the user make files.
             sources[path] = os.open(fresh + path, os.O_PATH)
     for path, access in sorted(view.items()):
         if path in sources:
             show(sources[path], os.path.realpath(path), OWN if access == FRESH else access, id_map)
         elif access == FRESH:
             mount_memory(path)
+            make_mount_points(path)  # so that what is hidden there cannot be written either
         elif os.path.isdir(path):
             _mount("tmpfs", path, "tmpfs", _NO_SUID | _NO_DEVICES, "mode=755")
             covers.append(path)
