@@ -50,6 +50,27 @@ for lowered, nice in ((True, "19"), (False, str(os.nice(0))), (True, "19")):
         time.sleep(priorities.wait_s(time.monotonic()))
         priorities.look(time.monotonic())
 """
+HOLD = """
+import os, subprocess, time
+from depalma.agent.monitor import process_tree, task_priorities
+from depalma.agent.monitor.spawner import SpawnedProcess
+task_priorities.CROWD_PER_CORE = 0  # This process is crowd enough. The fault F31 has a real one.
+children = [subprocess.Popen(["cat"], stdin=subprocess.PIPE, start_new_session=True) for _ in range(10)]
+tasks = [SpawnedProcess(key, key, ("", "")) for key in range(10)]
+for task, child in zip(tasks, children):
+    task.pid = child.pid
+priorities, end = task_priorities.TaskPriorities(tasks), time.monotonic() + 30
+assert priorities.lower_if_crowded()
+priorities.lower_groups()
+seen = lambda: {(process_tree.stat(t.pid).state, open(f"/proc/{t.pid}/autogroup").read().split()[-1]) for t in tasks}
+while not any(state == "T" for state, _ in seen()):
+    assert time.monotonic() < end, seen()
+while seen() != {("S", "19")}:
+    assert time.monotonic() < end, seen()
+    time.sleep(0.05)
+    priorities.lower_groups()
+assert {os.getpriority(os.PRIO_PROCESS, task.pid) for task in tasks} == {19}
+"""
 
 
 def python(program: str, *before: str, code: int = 0) -> str:
@@ -76,8 +97,9 @@ def test_an_agent_says_that_its_kernel_is_too_old() -> None:
 
 
 @pytest.mark.skipif(not os.path.exists("/proc/self/autogroup"), reason="this kernel has no autogroups")
-def test_all_sessions_are_lowered_although_the_kernel_takes_ten_a_second() -> None:
-    python(LOWER, *(("setpriv", "--bounding-set", "-sys_admin,-sys_nice") if os.geteuid() == 0 else ()))
+@pytest.mark.parametrize("program", [LOWER, HOLD], ids=["for the owner", "in a crowd, stopped until then"])
+def test_all_sessions_are_lowered_although_the_kernel_takes_ten_a_second(program: str) -> None:
+    python(program, *(("setpriv", "--bounding-set", "-sys_admin,-sys_nice") if os.geteuid() == 0 else ()))
 
 
 def test_oomd_finds_each_task_in_a_group_of_its_own_and_spares_the_monitor(monitor) -> None:
