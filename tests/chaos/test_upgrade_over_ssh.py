@@ -99,7 +99,13 @@ def test_an_upgrade_changes_nothing_or_goes_through_and_tasks_go_on(
             spec = {"kind": "command", "argv": waits, "survive_s": 0, "on_host": "h1"}
             bound = client.job(client.post("/v1/jobs", spec)["id"])
             wait_until(lambda: bound.tasks("running"), within_s=60, what="the task runs")
-            rows, said = made.ctl("up", "--drain", "5", code=1)
+            # The least busy host is emptied first. By chance that may be h1, and then the advice is to try again.
+            rows, said = wait_until(
+                lambda: made.ctl("up", "--drain", "5", code=1),
+                lambda outcome: "no host has finished its tasks" not in outcome[1],
+                within_s=180,
+                what="an upgrade that begins with h2",
+            )
             assert on_release(made, rows, old) == {"h1"}, said
             assert "still runs 1 task" in "".join(row["reason"] for row in rows)
             assert states(client) == {"h1": "up", "h2": "up"}
