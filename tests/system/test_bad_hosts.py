@@ -233,6 +233,21 @@ def test_a_missing_interpreter_or_library_costs_no_task(h1: BadHost, client: Cli
     assert hosts_of(client.command(["true"], on_host="h1")) == {"h1"}
 
 
+@pytest.mark.parametrize("retries", [0, 1])
+def test_a_program_that_has_begun_in_a_shared_directory_runs_again_only_by_retries(
+    h1: BadHost, client: Client, tmp_path: Path, retries: int
+) -> None:
+    line = "echo $DEPALMA_TASK_INDEX >> rows; interpreter -c 'sleep 0.1'"
+    h1.put("interpreter", "#!/bin/sh\nsleep 1; exit 127")
+    try:
+        tasks = client.command(["sh", "-c", line], array=8, cwd=str(tmp_path), retries=retries).wait(60).tasks()
+    finally:
+        (h1.home / "interpreter").unlink()
+    rows = (tmp_path / "rows").read_text().split()
+    assert max(map(rows.count, rows)) == 1 + retries
+    assert {task.state for task in tasks} == ({"succeeded"} if retries else {"succeeded", "failed"})
+
+
 def test_a_disk_that_turns_read_only_costs_neither_a_retry_nor_a_report(h1: BadHost, client: Client) -> None:
     """Last, as the disk stays so."""
     wait = "touch ~/began.{0}; until test -e ~/go.{0}; do sleep 0.1; done; "
@@ -250,18 +265,3 @@ def test_a_disk_that_turns_read_only_costs_neither_a_retry_nor_a_report(h1: BadH
     h1.start()
     assert h1.agent.wait(60) == 1
     assert "Free or repair the disk" in (h1.home / "log").read_text()
-
-
-@pytest.mark.parametrize("retries", [0, 1])
-def test_a_program_that_has_begun_in_a_shared_directory_runs_again_only_by_retries(
-    h1: BadHost, client: Client, tmp_path: Path, retries: int
-) -> None:
-    line = "echo $DEPALMA_TASK_INDEX >> rows; interpreter -c 'sleep 0.1'"
-    h1.put("interpreter", "#!/bin/sh\nsleep 1; exit 127")
-    try:
-        tasks = client.command(["sh", "-c", line], array=8, cwd=str(tmp_path), retries=retries).wait(60).tasks()
-    finally:
-        (h1.home / "interpreter").unlink()
-    rows = (tmp_path / "rows").read_text().split()
-    assert max(map(rows.count, rows)) == 1 + retries
-    assert {task.state for task in tasks} == ({"succeeded"} if retries else {"succeeded", "failed"})
