@@ -14,7 +14,7 @@ import { PagedTable } from "../parts/table.js";
 
 const NAMED_HOSTS = 4;
 
-const remove = ({ name, user, login }) => ({
+const remove = ({ name, user, login = "" }) => ({
   ...removal(`the data set ${name}`, user || login),
   command: () => ctl("data", "rm", name),
   request: () => ({ method: "DELETE", path: path`/v1/data/${name}` }),
