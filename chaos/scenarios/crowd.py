@@ -34,6 +34,8 @@ def crowded_host(trial: Trial, slots: int, rounds: int) -> None:
     no_rights = ["setpriv", "--bounding-set", "-sys_admin,-sys_nice"]
     cores = os.sched_getaffinity(0)
     trial.cluster.wrappers[HOST] = ["taskset", "-c", str(max(cores)), *no_rights]
+    for name in trial.cluster.masters:  # A sync would wait for the kernel's threads on the crowded core.
+        trial.mounts.tmpfs(trial.cluster.folder(name), 2**30)
     trial.begin()
     for name in trial.cluster.masters:  # They stand for other machines.
         _keep_off(trial.cluster.pid(name), max(cores))

@@ -161,8 +161,8 @@ def _become(
     """Runs in the forked child: resets signals and descriptors and executes the program, or reports why it cannot."""
     code = 126
     try:
-        os.setsid()
         _LIBC.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+        os.setsid()  # Only now, since a crowd may have a new session stopped at once.
         _LIBC.prctl(_PR_SET_NAME, NAME.encode(), 0, 0, 0)
         if os.getppid() != parent:
             os._exit(code)  # the monitor died before the prctl
