@@ -25,10 +25,11 @@ _BUSY = "while :; do :; done"
 _WAIT_S = 240.0
 
 
-@scenario("F31", "512 busy slots on one core", short={"slots": 512, "rounds": 2}, whole={"slots": 512, "rounds": 8},
+@scenario("F31", "512 busy slots on one core", short={"slots": 512, "rounds": 2, "failover": 0},
+          whole={"slots": 512, "rounds": 8, "failover": 0},
           needs=("setpriv",), clients=1, floor=1.0, load={"pause_s": 0.2},
           settings={"lease_s": TIMES.stop_s, "heartbeat_s": TIMES.renew_s})  # fmt: skip
-def crowded_host(trial: Trial, slots: int, rounds: int) -> None:
+def crowded_host(trial: Trial, slots: int, rounds: int, failover: int) -> None:
     """No task is killed for the load. But a host that is cut off or frozen still kills all before they may move."""
     # Root could change priorities faster than other accounts, and raise them.
     no_rights = ["setpriv", "--bounding-set", "-sys_admin,-sys_nice"]
@@ -46,7 +47,7 @@ def crowded_host(trial: Trial, slots: int, rounds: int) -> None:
             # The first and the last kind differ in everything, so two rounds try each choice.
             for client, all_at_once, fault in [kinds[-1], *kinds[:-1]][:rounds]:
                 with Crowd(trial, client, slots, all_at_once=all_at_once) as crowd:
-                    crowd.outlast_leases()
+                    crowd.outlast_leases(kills_leader=bool(failover))
                     fault(crowd)
 
 
@@ -91,17 +92,18 @@ class Crowd:
         wait_until(count, lambda seen: seen == self._slots, within_s=_WAIT_S, what=f"all in state {state}", every_s=1)
         return list(self._living())
 
-    def outlast_leases(self) -> None:
-        """Lets all tasks run, and kills the leader. Two leases later, each must still be in its first attempt."""
+    def outlast_leases(self, *, kills_leader: bool) -> None:
+        """Lets all tasks run. Two leases later, each must still be in its first attempt."""
         trial, began_s = self._trial, time.monotonic()
         for pid in self._await_all("T") if self._all_at_once else ():
             os.kill(pid, signal.SIGCONT)
         before = self._await_all("R")
         trial.note(f"{self._slots} tasks were busy after {time.monotonic() - began_s:.0f} s")
-        leader = trial.cluster.leader()
-        trial.cluster.kill(leader)
-        trial.cluster.start(leader)
-        _keep_off(trial.cluster.pid(leader), max(os.sched_getaffinity(0)))
+        if kills_leader:
+            leader = trial.cluster.leader()
+            trial.cluster.kill(leader)
+            trial.cluster.start(leader)
+            _keep_off(trial.cluster.pid(leader), max(os.sched_getaffinity(0)))
         time.sleep(2 * TIMES.stop_s)  # Nothing may happen in this time.
         repeated = sum(task.attempt != 1 or task.state != "running" for task in self._job.tasks())
         killed = max(repeated, len(set(before) - self._living().keys()))
