@@ -32,8 +32,8 @@ from depalma.agent.host.identity import hardware_id, host_key, identity_of, inca
 from depalma.agent.host.sleep_inhibitor import keep_awake
 from depalma.agent.inheritance import AgentNotes, Inheritance, claim_directory
 from depalma.agent.leader_finder import headers_of
+from depalma.agent.monitor import landlock, process_tree
 from depalma.agent.monitor import messages as msg
-from depalma.agent.monitor import process_tree
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.death_notice import TELL_S
 from depalma.agent.pace import TickPace, meter_period_s, until_wakeup_s
@@ -53,6 +53,7 @@ from depalma.model.protocols.agents import (
     AskMember,
     AskProcesses,
     AskRankFiles,
+    AskStamps,
     Assign,
     CheckpointAnswer,
     EndPrivateWorkers,
@@ -513,8 +514,9 @@ class Agent:
         try:
             if action.blames_neighbours and (report := self._core.uploading.get(action.attempt)) is not None:
                 await self._parts.gpus.blame_neighbour(self._core.attempts[action.attempt], report)
+            changed = await self._parts.seals.problem(action.attempt, has_run=True) if action.checks_reads else ""
             problem = await self._parts.committer.at_exit(action.attempt) if action.checkpoint else ""
-            await self._parts.task_data.upload(action, problem)
+            await self._parts.task_data.upload(action, problem, changed)
         finally:
             self._uploads.pop(action.attempt, None)
 
@@ -583,7 +585,8 @@ class Agent:
                 case msg.Ready(found):
                     method = "accounts" if self._settings.run_as == "person" else found["people"]
                     weaker = "" if found["people"] in (method, "namespaces") else found["people"]
-                    isolation = Isolation(method, os.getuid() == 0, self._keys, weaker)
+                    cannot_seal = landlock.version() < landlock.USABLE
+                    isolation = Isolation(method, os.getuid() == 0, self._keys, weaker, cannot_seal=cannot_seal)
                     self._parts.facts = with_limits(self._parts.facts, found, isolation)
                     self._monitor_ready.set()
                 case msg.Expired(late_s):
@@ -612,6 +615,8 @@ class Agent:
             self.spawn(self._parts.leader_queries.answer_processes(frame, self._parts.sampler))
         elif isinstance(frame, AskDirectory):
             self.spawn(self._parts.shared_directories.answer(frame))
+        elif isinstance(frame, AskStamps):
+            self.spawn(self._parts.stamper.answer(frame))
         elif isinstance(frame, EndPrivateWorkers):
             self.spawn(self._parts.leader_queries.end_private_workers(frame))
         elif isinstance(frame, AskRankFiles):

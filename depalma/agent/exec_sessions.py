@@ -377,7 +377,7 @@ class ExecSessions:
         program = self._program(frame, attempt, plan)
         words, variables, cwd = program.encoded_argv, program.encoded_variables, program.cwd or plan.scratch
         isolated = attempt.worker_key is not None and attempt.worker_key.isolated
-        inherited = self._runner.inherited_environment(plan.user)
+        inherited = self._runner.inherited_environment(plan)
         sizes = LARGE if has_stream else SMALL
         session = ExecSession(frame.session, next(self._keys), ref, self._send_frame, sizes, tty=frame.tty)
         session.marker = marker

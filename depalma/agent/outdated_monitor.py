@@ -30,9 +30,13 @@ class OutdatedMonitor(AttemptListener):
         """Notes the release of the monitor that the agent has started or inherited."""
         self.version = version
 
+    def is_outdated(self) -> bool:
+        """Returns whether the monitor is of another release."""
+        return self.version != depalma.__version__
+
     async def sampled(self, running: list[Running]) -> None:
         """Replaces a monitor of another release once the host is idle. Its idle workers are ended first."""
-        if self.version == depalma.__version__ or not self._is_host_idle():
+        if not (self.is_outdated() and self._is_host_idle()):
             return
         if self._runner.workers:
             self._runner.emit(ev.WorkersOutdated(frozenset(self._runner.workers)))

@@ -73,6 +73,8 @@ from depalma.agent.scratch.attempt_notes import AttemptNotes
 from depalma.agent.scratch.feature import FilesFeature
 from depalma.agent.scratch.staging import StagingDirectory
 from depalma.agent.scratch.task_data import TaskData
+from depalma.agent.seals.feature import SealChecks, SealFeature
+from depalma.agent.seals.stamps import Stamper
 from depalma.agent.session import LeaderSession
 from depalma.agent.shared_directories import SharedDirectories
 from depalma.agent.streams import Streams
@@ -265,6 +267,7 @@ class AgentParts:
             self._host.name, runner, self.link, core, self.meter, self.staging, session.send
         )
         self.shared_directories = SharedDirectories(self.host_commands, runner.directories, session.send)
+        self.stamper = Stamper(self.host_commands, runner.directories, session.send)
         self.exec_sessions = ExecSessions(runner, self.link, core, session.send_bulk)
         self.streams = Streams(core, self.exec_sessions, self._http, self._trust, self._driver.spawn)
         self.idle_tasks = IdleTasks(core, self.progress, self.meter, self._deliver)
@@ -280,6 +283,7 @@ class AgentParts:
         meters = self.progress, self.gpus, self._hanging, runner.scratch_meter
         notes = AttemptNotes(runner, self.staging), ImageWarnings(self._deliver)
         self.outdated_monitor = OutdatedMonitor(core, runner, self.host_commands, self._driver.replace_monitor)
+        self.seals = SealChecks(core, self.stamper, self.blobs, self.outdated_monitor.is_outdated, self._deliver)
         sampler.listeners = self.outdated_monitor, self.idle_tasks, *checkpoints, *notes, *meters
 
     def _make_features(self) -> None:
@@ -292,6 +296,7 @@ class AgentParts:
             Basics(root, self._host.name, self.runner.socket_name),
             PortsFeature(self._core.attempts),  # before a task's argument is filled in, in which `{port}` is only text
             FilesFeature(root, data.fetch_blob, inputs.stage_files),
+            SealFeature(root, self._settings.software_folders, self.seals.prepare),
             ImageFeature(self._images),
             ProjectFeature(root, self.environments.prepare, inputs.unpack_project),
             CodeFeature(root, self.code_reconciler.sync.environment_of, data.build_code_tree),

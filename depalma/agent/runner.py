@@ -71,7 +71,8 @@ from depalma.model.submission.typed_commands import needs_slot
 
 log = logging.getLogger(__name__)
 
-#: The numbers under which the monitor has the variables that processes inherit, outside and inside of sandboxes.
+#: The numbers under which the monitor has the variables that processes inherit, outside and inside of sandboxes
+#: and seals.
 _INHERITED, _INHERITED_IN_SANDBOX = -1, -3
 #: Variables that the agent may have inherited and no task may see.
 _SECRET = frozenset(["DEPALMA_TOKEN", "DEPALMA_TOKEN_FILE"])
@@ -171,14 +172,14 @@ class Runner:
             feature.add_to(plan)
         return plan
 
-    def inherited_environment(self, user: str) -> int:
-        """Returns the number under which the monitor stores the variables that a user's processes inherit.
+    def inherited_environment(self, plan: LaunchPlan) -> int:
+        """Returns the number under which the monitor stores the variables that a job's processes inherit.
 
         On first use they are sent to the monitor, without the agent's token.
         """
-        number = _INHERITED_IN_SANDBOX if user else _INHERITED
+        number = _INHERITED_IN_SANDBOX if plan.inherits_little else _INHERITED
         if number not in self._known_environments:
-            passed_on = inherited_variables() if user else os.environ
+            passed_on = inherited_variables() if plan.inherits_little else os.environ
             whole = {name: value for name, value in passed_on.items() if name not in _SECRET | _AGENT_DIRECTORIES}
             whole |= host_variables(self.root, self.host)
             self.link.send(msg.Environment(number, {os.fsencode(name): os.fsencode(whole[name]) for name in whole}))
@@ -213,7 +214,7 @@ class Runner:
             request = SpawnRequest(
                 key,
                 argv,
-                self.inherited_environment(user),
+                self.inherited_environment(plan),
                 variables,
                 process.cwd,
                 files,
@@ -352,7 +353,7 @@ class Runner:
             handle.spool_stem = str(self.spool_of(handle))
             plan = handle.plan = self.plan(job, f"w{number}")
             limits = encode(self._limits_of_worker(worker_key))
-            if limits or plan.has_own_root:  # A fork would have the limits and the root of its server.
+            if limits or plan.has_own_root or job.spec.reuse:  # A fork has the limits, root and seal of its server.
                 self._spawn_worker(handle, limits)
             else:
                 self.fork_servers.fork(handle)
@@ -389,7 +390,7 @@ class Runner:
         argv, variables, inherited = (
             process.encoded_argv,
             process.encoded_variables,
-            self.inherited_environment(plan.user),
+            self.inherited_environment(plan),
         )
         return SpawnRequest(key, argv, inherited, variables, process.cwd, ("", ""), has_descriptor=True, user=plan.user)
 

@@ -158,6 +158,9 @@ class JobOptions(ChangeOptions, total=False):
     `task.outputs()` fetches them. Default: none."""
     reuse: bool
     """Whether a task that equals an earlier one with this option takes its result, and does not run. Default: False."""
+    reads: str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
+    """Files or directories of a shared disk that tasks with `reuse` may read, which are otherwise sealed. They count by
+    their names, sizes and times. With `{}`, each command of a map has its own. Default: none."""
     uses: str | Sequence[str]
     """Patterns of the only files of the project that the job gets, so that `reuse` ignores changes of the others.
     Default: all."""

@@ -152,6 +152,9 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     #: directories in the home of the agent's account or in the host's `/tmp`, `/var/tmp` or `/dev/shm` that users'
     #: tasks may use, and any that tasks in an image are to see. Each begins with `/` or `~/`
     shared_folders: tuple[str, ...] = ()
+    #: directories with software of the hosts, besides `/usr`, `/opt` and the like, that tasks with `--reuse` and in
+    #: sandboxes may read. A change in them runs no task again. Each begins with `/` or `~/`
+    software_folders: tuple[str, ...] = ()
     smtp: str = ""  #: `HOST` or `HOST:PORT` of the server that takes mail about jobs; empty = no mail
     smtp_tls: bool = True  #: whether mail needs STARTTLS and a valid certificate; otherwise it goes in plain text
     #: the sender of that mail, whose domain is also that of recipients without one; empty = `depalma@` and the leader's
@@ -429,7 +432,7 @@ def _settings_problem(settings: Settings) -> str:
         return f"settings.smtp: {settings.smtp!r} given; allowed: HOST or HOST:PORT"
     if settings.mail_from and not ("@" in settings.mail_from and mail.is_address(settings.mail_from)):
         return f"settings.mail_from: {settings.mail_from!r} given; allowed: an address such as cluster@example.org"
-    for field in ("shared_folders", "health_folders"):
+    for field in ("shared_folders", "software_folders", "health_folders"):
         for directory in getattr(settings, field):
             if not directory.startswith(("/", "~/")) or not directory.isprintable():
                 return f"settings.{field}: {directory!r} given; allowed: paths that begin with / or ~/"

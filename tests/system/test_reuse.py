@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -39,7 +40,6 @@ jobs:
 class Witness:
     def __init__(self, path):
         self.path = path
-        path.touch()
 
     def take(self):
         """Returns what has run since the last call."""
@@ -49,10 +49,10 @@ class Witness:
 
 
 @pytest.fixture
-def witness(tmp_path_factory, environment):
-    made = Witness(tmp_path_factory.mktemp("witness") / "ran")
-    environment["WITNESS"] = str(made.path)
-    return made
+def witness(environment):
+    with tempfile.NamedTemporaryFile(dir="/dev/shm") as file:  # Sealed tasks share nothing else.
+        environment["WITNESS"] = file.name
+        yield Witness(Path(file.name))
 
 
 def test_a_pipeline_runs_only_what_an_edit_has_changed(ctl, value, witness, tmp_path, tmp_path_factory):
@@ -307,8 +307,8 @@ def test_calls_of_a_script_are_reused_by_its_next_run(environment, witness, tmp_
 
 
 @pytest.mark.long
-def test_a_result_that_is_gone_is_computed_again(fresh_cluster, tmp_path):
-    cluster, witness = fresh_cluster(masters=1, agents=1), Witness(tmp_path / "ran")
+def test_a_result_that_is_gone_is_computed_again(fresh_cluster, witness):
+    cluster = fresh_cluster(masters=1, agents=1)
     with cluster.client() as client:
 
         def run():

@@ -94,7 +94,8 @@ class AttemptBook:
         stores_left = is_done and attempt.job.spec.keep and not attempt.job.spec.outputs and directory is not None
         outputs = attempt.job.spec.outputs if is_done else ()
         blames = outcomes.may_be_neighbours_fault(attempt, report)
-        if not (result.digest or outputs or due or directory or attempt.exit_version or blames):
+        checks_reads = report.outcome == "succeeded" and bool(attempt.argument.stamps)
+        if not (result.digest or outputs or due or directory or attempt.exit_version or blames or checks_reads):
             self.drop(attempt)
             self.ready_reports.append(outcomes.with_notes(attempt, report))
             return
@@ -120,11 +121,12 @@ class AttemptBook:
                 may_lack,
                 blames,
                 stores_left,
+                checks_reads,
             )
         )
         # A failed commit makes a success a failure, and a good one makes the checkpoint exit code a move.
         commit_decides = commits and report.outcome in ("succeeded", "failed")
-        if not (result.digest or outputs or stores_left or commit_decides):
+        if not (result.digest or outputs or stores_left or commit_decides or checks_reads):
             # Its outcome is certain: if this agent dies now, its monitor reports it, and only the output is lost.
             tail = _OUTPUT_LOST if due else report.tail
             provisional = msgspec.structs.replace(outcomes.with_notes(attempt, report), tail=tail)

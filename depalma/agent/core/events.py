@@ -385,6 +385,8 @@ class LocalAttempt:
         self.worker_key = job.worker_key  #: None = it is a command
         if argument.user_code and job.worker_key is not None:
             self.worker_key = job.worker_key._replace(user_code=argument.user_code)
+        if argument.stamps and self.worker_key is not None:
+            self.worker_key = self.worker_key._replace(stamps=argument.stamps)
         if argument.worker is not None and self.worker_key is not None:
             self.worker_key = self.worker_key._replace(kept=argument.worker, isolated=False)
         self.assigned_s = assigned_s
@@ -561,6 +563,7 @@ class Upload(Action, frozen=True):
     may_lack_outputs: bool = False  #: another member of its gang may write them, which the masters check
     blames_neighbours: bool = False  #: it has failed on a shared card, so first look whether another task is at fault
     stores_left_files: bool = False  #: the files of `directory` are its outputs, since its job is kept and names none
+    checks_reads: bool = False  #: it has succeeded only if the paths that it reads in place are still the same
 
 
 class KeepReports(Action, frozen=True):

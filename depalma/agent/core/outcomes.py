@@ -20,6 +20,7 @@ from depalma.model.attempts.reports import ERROR_CODES
 from depalma.model.data.checkpoints import EXIT, SIGNAL, with_checkpoint_problem
 from depalma.model.machines.gpu_fractions import WHOLE
 from depalma.model.output.lines import exception_in
+from depalma.model.submission.reuse import SEALED
 
 LEASE_EXPIRED = "its host heard no leader for longer than the task may go on without one"
 #: What the error code of a process says about its host. Before the upload, only lost output gives `bad_outputs`.
@@ -154,6 +155,8 @@ def with_notes(attempt: LocalAttempt, report: Report) -> Report:
     """Returns a report with what features have noted on its attempt."""
     if attempt.last_values or attempt.gpu_use:
         report = msgspec.structs.replace(report, values=attempt.last_values, gpu=attempt.gpu_use, rungs=attempt.rungs)
+    if attempt.job.spec.reuse and report.outcome == "failed" and report.error_code in ("", "bad_outputs"):
+        attempt.warnings["sealed"] = SEALED
     if attempt.warnings:
         report = msgspec.structs.replace(report, warnings=tuple(attempt.warnings.values()))
     return report

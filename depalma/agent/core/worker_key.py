@@ -52,7 +52,9 @@ class WorkerKey(NamedTuple):
     cwd: str = ""
     limits: TaskLimits = NOTHING  #: of the worker, or of each task if it is isolated
     preload: tuple[str, ...] = ()
-    importable_files: bytes = b""  #: names the job's files, if a relative entry of PYTHONPATH may lead to them
+    #: names the job's files, if a relative entry of PYTHONPATH may lead to them, or if the worker is sealed
+    files: bytes = b""
+    stamps: bytes = b""  #: of the paths that a sealed worker reads in place
 
     @property
     def of_fork_server(self) -> WorkerKey:
@@ -92,11 +94,13 @@ def worker_key(spec: JobSpec, job: int, code_index: int, user: str = "") -> Work
         cwd=spec.cwd,
         limits=limits_of(spec),
         preload=spec.preload,
-        importable_files=_importable_files(spec),
+        files=_files_of(spec),
     )
 
 
-def _importable_files(spec: JobSpec) -> bytes:
+def _files_of(spec: JobSpec) -> bytes:
+    if spec.reuse:  # What a module remembers of other files would become a result under the key of these.
+        return msgspec.msgpack.encode((spec.inputs, spec.data, spec.after, spec.reads))
     entries = spec.env.get("PYTHONPATH", "").split(":")
     is_relative = any(entry and not entry.startswith("/") for entry in entries)
     return msgspec.msgpack.encode((spec.inputs, spec.data, spec.after)) if is_relative else b""

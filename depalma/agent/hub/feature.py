@@ -31,7 +31,9 @@ class HubFeature(Feature):
             return
         cache, pinned = f"{plan.scratch}/{HUB_CACHE}", msgspec.json.encode(repositories).decode()
         plan.variables.set(Source.TASK, {"HF_HUB_CACHE": cache, JOB_REPOSITORIES: pinned})
-        inherited = inherited_variables() if plan.user and not plan.has_own_root else plan.variables.inherited
+        inherited = (
+            inherited_variables() if plan.inherits_little and not plan.has_own_root else plan.variables.inherited
+        )
         given = {**inherited, **plan.variables.resolve(Source.JOB)}
         plan.variables.set(Source.TASK, {name: cache for name in _OTHER_CACHE_VARIABLES if name in given})
         plan.variables.set(Source.TASK, datasets_variables(repositories, given))

@@ -89,9 +89,13 @@ class ImageFeature(Feature):
             has_gpus=may_get_gpus(spec),
             joins=process.role is Role.SESSION,
         )
+        launch = launch._replace(reads=process.reads)
+        if process.seal is not None:  # Its mounts are its seal.
+            launch = self._runtime.sealed(launch, process.seal)
         argv = _image_command(spec, image) if lacks_command else process.argv
         return process._replace(
             argv=launch.command(*argv),
+            seal=None,
             variables=variables | launch.environment(),
             cwd="" if spec.cwd else process.cwd,  # It may exist only in the image, so the launcher enters it.
         )

@@ -82,6 +82,8 @@ class Launch(NamedTuple):
     joins: bool = False  #: it enters the namespaces of the running task that has the same `changes`
     project_directory: str = ""  #: where in the scratch directory the tasks of its project start
     prefers_bash: bool = False  #: the command's `bash` becomes `/bin/sh` if the image has none
+    reads: Sequence[str] = ()  #: read-only paths of the host, which appear under their own names and their real ones
+    is_sealed: bool = False  #: `cwd` is never the host's
 
     def command(self, *words: str) -> list[str]:
         """Returns the command line that runs a program inside. It needs `environment`."""
@@ -102,6 +104,7 @@ def _create(launch: Launch) -> list[str]:
     since their paths are out of reach afterwards. Returns the paths of the shared directories.
     """
     lent, shared = dict(launch.lent), list(launch.shared)
+    lent |= {inside: path for path in launch.reads for inside in (path, os.path.realpath(path))}
     driver = None
     if launch.has_gpus:
         from depalma.agent.images.driver_files import HostDriver
@@ -125,7 +128,8 @@ def _create(launch: Launch) -> list[str]:
     opened = {path: os.open(path, os.O_PATH) for path in paths if os.path.exists(path)}
     with namespaces.overlay_as_root(launch.image, launch.changes, UPPER, former_root=f"{OWN_DIRECTORY}/former"):
         # This comes first: afterwards, mount points would pass for files of the image.
-        if launch.requires_host_cwd or not (launch.cwd == launch.working_directory or _has_entries(launch.cwd)):
+        is_of_image = launch.is_sealed or launch.cwd == launch.working_directory or _has_entries(launch.cwd)
+        if launch.requires_host_cwd or not is_of_image:
             shared.append(launch.cwd)
         if launch.cwd and launch.submit_directory in outside.values() and not _has_entries(launch.submit_directory):
             shared.append(launch.submit_directory)

@@ -13,6 +13,7 @@ from depalma.agent.images import tools
 from depalma.agent.images.directory import ImageDirectory
 from depalma.agent.images.launcher import Launch
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX
+from depalma.agent.monitor.seal import Seal
 from depalma.model.jobs import JobSpec
 from depalma.model.software.environments import image_key
 from depalma.model.software.images import Image, PlatformImage
@@ -30,7 +31,8 @@ class ImageRuntime:
         self._directory = ImageDirectory(root)
         self._shared = [str(root), *(os.path.abspath(os.path.expanduser(path)) for path in shared_directories)]
         links = (root / name for name in _USED_BY_TASKS if (root / name).is_symlink())
-        self._shared += (os.path.normpath(root / link.readlink()) for link in links)
+        self._linked = [os.path.normpath(root / link.readlink()) for link in links]
+        self._shared += self._linked
         self._lent: dict[str, str] = {}
 
     def launch(self, image: Image, user: str, scratch: str, passed_on: Iterable[str]) -> Launch:
@@ -45,6 +47,13 @@ class ImageRuntime:
             variables=variables_of(image),
             passed_on=[*passed_on, CUDA, ROCR, HIP],  # An agent may be confined to some of the cards.
             user=for_this_host(image).user,
+        )
+
+    def sealed(self, launch: Launch, seal: Seal) -> Launch:
+        """Returns a launch that shows nothing of the host but its devices and the paths of a seal."""
+        lent = launch.lent | {path: path for path in seal.readable}
+        return launch._replace(
+            shared=[*seal.writable, *self._linked], lent=lent, outside_directories=(), is_sealed=True
         )
 
 

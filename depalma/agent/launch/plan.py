@@ -12,6 +12,7 @@ from typing import NamedTuple
 import depalma
 from depalma.agent.core.events import LocalAttempt, LocalJob
 from depalma.agent.launch.variables import Source, Variables
+from depalma.agent.monitor.seal import SEAL, Seal
 from depalma.model.attempts.in_task import TASK_ID
 from depalma.model.attempts.set_variables import RECORD, record_of
 from depalma.model.submission.reuse import hides_position
@@ -36,6 +37,8 @@ class Process(NamedTuple):
     variables: dict[str, str]  #: on top of those that it inherits
     cwd: str = ""  #: empty = its scratch directory
     attempt: LocalAttempt | None = None  #: None for a worker
+    seal: Seal | None = None
+    reads: Sequence[str] = ()  #: the paths of `--reads`
 
     @property
     def encoded_argv(self) -> list[bytes]:
@@ -44,8 +47,11 @@ class Process(NamedTuple):
 
     @property
     def encoded_variables(self) -> dict[bytes, bytes]:
-        """The variables as the monitor takes them."""
-        return {os.fsencode(name): os.fsencode(value) for name, value in self.variables.items()}
+        """The variables as the monitor takes them. One of them brings the seal."""
+        variables = {os.fsencode(name): os.fsencode(value) for name, value in self.variables.items() if name != SEAL}
+        if self.seal is not None:
+            variables[SEAL.encode()] = self.seal._replace(readable=(*self.seal.readable, *self.reads)).encode()
+        return variables
 
 
 #: Turns a process into the one that is started in its place.
@@ -79,6 +85,11 @@ class LaunchPlan:
         self.version_of: Callable[[str], str] = lambda package: ""
         self.has_staged_files = False  #: a prepared directory becomes the scratch directory
         self.has_own_root = False  #: the processes do not see the host's root directory
+
+    @property
+    def inherits_little(self) -> bool:
+        """Whether its processes get only those variables of the agent that say where software is."""
+        return bool(self.user) or self.spec.reuse
 
     @cached_property
     def job_variables(self) -> dict[str, str]:

@@ -10,6 +10,7 @@ import contextlib
 import os
 import stat
 import struct
+from collections.abc import Iterable
 
 from depalma.agent.monitor.namespaces import FRESH, HIDDEN, READ, call
 
@@ -22,6 +23,7 @@ _ALL = (1 << 15) - 1
 _READING = _EXECUTE | _READ_FILE | _READ_DIRECTORY
 _OF_FILES = _EXECUTE | _WRITE_FILE | _READ_FILE | _TRUNCATE | _CONNECT
 _SIGNALS = 2
+_PR_SET_NO_NEW_PRIVS = 38
 
 
 def version() -> int:
@@ -46,6 +48,24 @@ def restrict(view: dict[str, str]) -> None:
     os.close(rules)
 
 
+def allow_only(*, readable: Iterable[str], writable: Iterable[str]) -> None:
+    """Confines the calling process to these paths, whose links are followed. Errors: OSError.
+
+    Sockets and signals stay free. Landlock also leaves `stat` free, so the size and time of any file can be seen.
+    """
+    wanted = struct.pack("Q", _ALL)
+    rules = call("syscall", _CREATE_RULESET, wanted, len(wanted), 0, about="Landlock")
+    for paths, allowed in ((readable, _READING), (writable, _ALL)):
+        for path in paths:
+            try:
+                _add_rule(rules, path, allowed, flags=0)
+            except (FileNotFoundError, NotADirectoryError, PermissionError):
+                continue  # What cannot be reached stays forbidden.
+    call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
+    call("syscall", _RESTRICT_SELF, rules, 0, about="Landlock")
+    os.close(rules)
+
+
 def _allow(rules: int, path: str, allowed: int, rights: dict[str, int]) -> None:
     """Grants the rights `allowed` below a path, except below the paths that have their own entry in `rights`.
 
@@ -58,15 +78,15 @@ def _allow(rules: int, path: str, allowed: int, rights: dict[str, int]) -> None:
             everywhere &= its
     with contextlib.suppress(OSError):  # what is gone or cannot be reached stays forbidden
         if everywhere:
-            _add_rule(rules, path, everywhere)
+            _add_rule(rules, path, everywhere, flags=os.O_NOFOLLOW)  # a link may lead to what is hidden
         if everywhere != allowed:
             for name in os.listdir(path):
                 if (below := os.path.join(path, name)) not in rights:
                     _allow(rules, below, allowed, rights)
 
 
-def _add_rule(rules: int, path: str, allowed: int) -> None:
-    fd = os.open(path, os.O_PATH | os.O_NOFOLLOW)  # a link may lead to what is hidden
+def _add_rule(rules: int, path: str, allowed: int, *, flags: int) -> None:
+    fd = os.open(path, os.O_PATH | flags)
     try:
         allowed &= -1 if stat.S_ISDIR(os.fstat(fd).st_mode) else _OF_FILES
         call("syscall", _ADD_RULE, rules, _PATH_BENEATH, struct.pack("=Qi", allowed, fd), 0)

@@ -12,7 +12,6 @@ import os
 import select
 import signal
 import sys
-import zlib
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -22,6 +21,7 @@ if __name__ == "__main__":  # started isolated (-I -S): the package is found abo
 from depalma.agent.monitor import landlock, lifeline, mounts, namespaces, process_tree, run_as, scratch_links
 from depalma.agent.monitor.cgroups import GROUPS
 from depalma.agent.monitor.namespaces import FRESH, FRESH_DIRECTORY, HIDDEN, READ, SHARED
+from depalma.agent.monitor.short_paths import LONGEST_TMPDIR, short_tmpdir
 
 #: How sandboxes are made. The monitor finds that out once: a later failure is an error, and never a weaker sandbox.
 NAMESPACES, LANDLOCK, NONE, ACCOUNTS = "namespaces", "landlock", "none", "accounts"
@@ -31,8 +31,6 @@ DIRECTORY = "DEPALMA_SANDBOX_DIR"
 _MEMORY = "/dev/shm"
 #: Where every account may write. Tasks of one account could read each other's files there, whatever their modes.
 OPEN_TO_ALL = ("/tmp", "/var/tmp", "/var/crash", "/run/lock", _MEMORY, "/dev/mqueue")
-#: The path of a socket has at most 107 bytes, and `multiprocessing` adds 35 to TMPDIR.
-_LONGEST_TMPDIR = 70
 #: In requests: hidden, and perhaps on a file server that does not answer.
 HIDDEN_AFAR = "hidden afar"
 _ANSWER_S = 3.0
@@ -171,17 +169,6 @@ def _has_scratch_links(method: str, view: dict[str, str]) -> bool:
     return method == NAMESPACES and view.get(_MEMORY) == FRESH and scratch_links.TOP not in view
 
 
-def _short_path_to(directory: str) -> str:
-    """Returns a link in the host's /tmp to a directory, which Landlock lets tasks follow; else the directory."""
-    link = f"/tmp/depalma-{zlib.crc32(os.fsencode(directory)):08x}"
-    with contextlib.suppress(OSError):
-        if not os.path.lexists(link):
-            os.symlink(directory, link)
-        if os.lstat(link).st_uid == os.getuid() and os.readlink(link) == directory:
-            return link
-    return directory
-
-
 def _confine(method: str, view: dict[str, str], fresh: str) -> None:
     """Restricts the calling process to the sandbox's `view` of the file system, by namespaces or by Landlock."""
     if method == NAMESPACES:
@@ -210,8 +197,8 @@ def _run(request: SandboxRequest) -> int:
     environment[GROUPS] = os.environ[GROUPS]
     if _has_scratch_links(method, view):
         environment[scratch_links.HAS_LINKS] = "1"
-    if len(environment["TMPDIR"]) > _LONGEST_TMPDIR and view.get("/tmp") == FRESH and method != NONE:
-        environment["TMPDIR"] = "/tmp" if method == NAMESPACES else _short_path_to(environment["TMPDIR"])
+    if len(environment["TMPDIR"]) > LONGEST_TMPDIR and view.get("/tmp") == FRESH and method != NONE:
+        environment["TMPDIR"] = "/tmp" if method == NAMESPACES else short_tmpdir(environment["TMPDIR"])
     fresh = environment.pop(FRESH_DIRECTORY)
     if method == NAMESPACES:
         _unshare()

@@ -29,6 +29,7 @@ from depalma.agent.monitor import (
     output_pipes,
     process_tree,
     scratch_links,
+    seal,
     stray_files,
     submit_directory,
 )
@@ -128,6 +129,7 @@ class SpawnedProcess:
         "relay",
         "report_pipes",
         "scratch",
+        "seal",
         "slot",
         "started_at",
         "status",
@@ -141,6 +143,7 @@ class SpawnedProcess:
         self.key = key
         self.slot = slot  #: -1: no spool and no scratch directory of its own
         self.scratch = ""  #: its scratch directory, if it has a slot
+        self.seal: seal.Seal | None = None
         self.keep_scratch = ""  #: where its scratch directory goes; empty = to the trash
         self.output_paths = output_paths  #: where spooled output goes; empty = it went to a file of the user's choice
         self.pid = 0
@@ -382,6 +385,8 @@ class SlotDirectories:
             process.left_files = slot not in self._scratch_ready
             if process.image_changes is not None:
                 self._move_away(path + ROOT_SUFFIX)
+            if process.seal is not None:
+                seal.empty_places(path, self.trash)
 
     def _keep(self, slot: int, pair: list[int], sizes_bytes: list[int], output_paths: tuple[str, str]) -> None:
         """Renames a slot's non-empty spools to the task's output files, shortened to the limit, and closes them."""
@@ -510,6 +515,12 @@ class Spawner:
 
         With `pipes`, the process writes to pipes and not to its output files themselves (`output_pipes.py`).
         """
+        if text := request.environment.pop(seal.SEAL.encode(), b""):
+            process.seal = seal.Seal.decode(text)
+            if process.exec_task is None:  # What a user runs inside a task shares these with it.
+                seal.empty_places(process.seal.scratch, self.slots.trash)
+            self._fork(process, request, opened, pipes=pipes)  # `posix_spawn` could not apply it.
+            return
         try:
             if submit_directory.SUBMIT_DIR_ID in request.environment:
                 request, process.in_submit_dir = self._with_directory(request, None)
@@ -543,7 +554,7 @@ class Spawner:
                 descriptors.append(near)
         given = [fd for fd in descriptors if fd >= 0]
         process.started_at = time.time()
-        process.pid, process.messages = fork_exec.fork(partial(self._resolve_in_child, request), given)
+        process.pid, process.messages = fork_exec.fork(partial(self._resolve_in_child, request, process.seal), given)
 
     def _with_directory(self, request: ProgramRequest, messages: ChildMessages | None) -> tuple[ProgramRequest, bool]:
         """Chooses between submit and scratch directory.
@@ -563,7 +574,9 @@ class Spawner:
             return append_to(os.path.join(cwd or "/", stream), opened)
         return stream
 
-    def _resolve_in_child(self, request: ProgramRequest, messages: ChildMessages, given: list[int]) -> Program:
+    def _resolve_in_child(
+        self, request: ProgramRequest, sealed: seal.Seal | None, messages: ChildMessages, given: list[int]
+    ) -> Program:
         """Resolves the program in the process that is to become it, with its descriptors. Errors: SpawnError."""
         self.resolver.mounts.trust()
         if submit_directory.SUBMIT_DIR_ID in request.environment:
@@ -575,6 +588,9 @@ class Spawner:
             relay_socket = next(numbers, None)
             if relay_socket is not None:
                 output_pipes.hand_to_relay(program.descriptors, relay_socket)
+            if sealed is not None:
+                messages.say("opening the paths that it may read")
+                program.environment.update(seal.enter(sealed))
             return program
 
     def _under_limits(

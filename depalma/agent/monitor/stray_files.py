@@ -3,7 +3,7 @@
 ```
 scratch/SLOT/                 the parent; only the tasks of this slot reach it as `..`, one after the other
 scratch/SLOT/task/            the scratch directory
-scratch/SLOT/task.packages/   likewise `task.project` and `task.root`
+scratch/SLOT/task.packages/   likewise `task.project`, `task.root`, `task.home` and `task.tmp`
 ```
 
 The parent is looked at after each task, and not made read-only: modes do not stop root.
@@ -18,7 +18,7 @@ import stat
 SCRATCH_NAME = "task"
 #: Stray files are moved to this directory of the scratch directory, so that the failed task's user can fetch them.
 KEPT_IN = "above-scratch"
-_OURS = re.compile(rf"{SCRATCH_NAME}(\.packages|\.project|\.root(\.[0-9a-f]{{16}})?)?")
+_OURS = re.compile(rf"{SCRATCH_NAME}(\.packages|\.project|\.home|\.tmp|\.root(\.[0-9a-f]{{16}})?)?")
 #: A parent without strays gets this time of change. While it has it, one system call tells that nothing is new.
 _CLEAN_AT_NS = 10**18
 _MOST_NAMED = 5

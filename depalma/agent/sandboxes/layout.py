@@ -39,6 +39,11 @@ def inherited_variables() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if _INHERITED.fullmatch(name)}
 
 
+def account_variables() -> dict[str, str]:
+    """Returns the variables that name the agent's account and its shell."""
+    return {name: os.environ[name] for name in ("USER", "LOGNAME", "SHELL") if name in os.environ}
+
+
 def contexts_directory() -> Path:
     """Returns where `depalmactl` keeps the tokens of the agent's account."""
     return Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")) / "depalma"
@@ -74,7 +79,7 @@ class Sandboxes:
             environments.create()
             self._images.create(user)
         paths: list[tuple[Path | str, str]] = [
-            *((path, READ) for path in (*_software(), str(self._file))),
+            *((path, READ) for path in (*_software(), *settings.software_folders, str(self._file))),
             *((path, HIDDEN) for path in _homes()),
             *((path, FRESH) for path in sandbox.OPEN_TO_ALL),
             *((path, SHARED) for path in settings.shared_folders),
@@ -87,7 +92,7 @@ class Sandboxes:
             ),
             *((path, OWN) for path in (own / "work", own / "home", environments.own)),
         ]
-        variables = {name: os.environ[name] for name in ("USER", "LOGNAME", "SHELL") if name in os.environ}
+        variables = account_variables()
         variables |= {sandbox.DIRECTORY: f"{own}/work", "HOME": f"{own}/home", "TMPDIR": f"{own}/work/tmp"}
         # Never that of an earlier sandbox, whose tasks may have put links in the place of mount points.
         variables[FRESH_DIRECTORY] = f"{own}/fresh/{secrets.token_hex(4)}"

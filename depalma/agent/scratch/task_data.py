@@ -82,31 +82,37 @@ class TaskData:
         """Removes blobs that no attempt needs: beyond the limit of the cache, and while the disk `is_short`."""
         self._blobs.cache.evict(is_short)
 
-    async def upload(self, action: ev.Upload, checkpoint_problem: str = "") -> None:
-        """Uploads a result and output files, however long it takes, and the end of the output if that is possible."""
+    async def upload(self, action: ev.Upload, checkpoint_problem: str = "", reads_problem: str = "") -> None:
+        """Uploads a result and output files, however long it takes, and the end of the output if that is possible.
+
+        With a `reads_problem`, the attempt fails, and its files stay here.
+        """
         with contextlib.ExitStack() as pins:  # Nothing may evict or free the blobs before the report names them.
-            await self._upload(action, checkpoint_problem, pins)
+            await self._upload(action, checkpoint_problem, reads_problem, pins)
         if action.directory:
             await asyncio.to_thread(self._staging.remove_rest, action.attempt)
         if action.outputs or action.digest or action.stores_left_files:
             self.evict()
 
-    async def _upload(self, action: ev.Upload, checkpoint_problem: str, pins: contextlib.ExitStack) -> None:
+    async def _upload(
+        self, action: ev.Upload, checkpoint_problem: str, problem: str, pins: contextlib.ExitStack
+    ) -> None:
         """Stores an ended attempt's outputs, result and output tail, keeps its other files, and tells the core."""
-        problem, code = "", ""
+        code = "bad_inputs" if problem else ""
         outputs: Payload | None = None
         result: Payload | None = None
         unwritten: tuple[int, ...] = ()
         directory = None
         try:
             packed = None
-            if action.stores_left_files and action.directory and not checkpoint_problem:
+            if action.stores_left_files and action.directory and not (checkpoint_problem or problem):
                 directory = await asyncio.to_thread(self._staging.keep_rest, action.attempt, action.directory)
                 if self._staging.has_left_files(action.attempt):
                     packed = await asyncio.to_thread(self._staging.pack_left_files, action.attempt)
-            elif action.outputs and not checkpoint_problem:  # Such a problem fails the attempt, so its files stay here.
+            elif action.outputs and not (checkpoint_problem or problem):  # Such a problem fails the attempt.
                 packed, unwritten = await self._pack_outputs(action)
-            outputs, result = await self._store(action, pins, packed)
+            if not problem:
+                outputs, result = await self._store(action, pins, packed)
         except ArchiveError as error:
             problem, code = f"the output files cannot be kept: {error}", "bad_outputs"
             if action.outputs == ("**",):  # as `reuse` sets it

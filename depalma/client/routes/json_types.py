@@ -750,6 +750,7 @@ class IsolationJson(TypedDict, total=False):
     keys: list[str]
     weaker_method: str
     refuses_personal_jobs: bool
+    cannot_seal: bool
 
 
 class JobAddedJson(TypedDict, total=False):
@@ -914,6 +915,7 @@ class JobSpecJson(TypedDict, total=False):
     prune: str
     each_file: EachFileJson | None
     reuse: bool
+    reads: list[str]
 
 
 class JobUsageJson(TypedDict, total=False):

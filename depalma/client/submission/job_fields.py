@@ -230,6 +230,13 @@ def _absolute(name: str, given: Any) -> str:
     return path and (posixpath.normpath(path) if path.startswith("/") else os.path.abspath(path))
 
 
+def _reads(name: str, given: Any) -> tuple[str, ...]:
+    """Reads one path or several, and makes those absolute that do not begin with a task's value, as `{}` does."""
+    paths = [given] if isinstance(given, str | os.PathLike) else listed(name, given, "paths")
+    texts = [path_text(name, path) for path in paths]
+    return tuple(dict.fromkeys(text if text.startswith("{") else _absolute(name, text) for text in texts if text))
+
+
 def _checkpoint(name: str, given: Any) -> tuple[str, Dependency | None]:
     """Reads `ckpt`, `ckpt=job:42` or `ckpt=job:42.7` as the directory and the job whose checkpoint it starts with."""
     directory, has_origin, job = path_text(name, given).partition(_FROM_JOB)
@@ -352,6 +359,6 @@ _BY_KEYWORD: dict[str, Callable[[str, Any], Any]] = {
     "data": lambda name, given: tuple(dict.fromkeys(map(data_version, texts(name, given)))),
     "env": lambda name, given: {str(key): str(value) for key, value in _mapping(name, given).items()},
     "ports": lambda name, given: tuple(dict.fromkeys(texts(name, given))),
-    "preload": _preload, "readers": user_names, "each_file": _each_file,
+    "preload": _preload, "readers": user_names, "each_file": _each_file, "reads": _reads,
     "terminal": lambda _, given: "detached" if given else "",
 }  # fmt: skip

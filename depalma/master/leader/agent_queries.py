@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from depalma.common.back_off import pauses
@@ -30,6 +30,7 @@ from depalma.model.protocols.agents import (
     AskOutput,
     AskProcesses,
     AskRankFiles,
+    AskStamps,
     CurvesAnswer,
     DirectoryAnswer,
     EndPrivateWorkers,
@@ -40,7 +41,9 @@ from depalma.model.protocols.agents import (
     Processes,
     Question,
     RankFilesAnswer,
+    StampsAnswer,
 )
+from depalma.model.submission.reads import STAMP_BYTES, STAMP_WITHIN_S, ReadPath, split_stamps
 
 #: The first and the longest pause between checks whether a host has connected. It grows, since a query may wait for a
 #: thousand hosts.
@@ -107,6 +110,18 @@ class AgentQueries:
         if not self._context.leading:
             raise NotLeader(None)
         return answers
+
+    def is_connected(self, host: str) -> bool:
+        """Returns whether a host can be asked now."""
+        return host in self._by_host
+
+    async def stamps(self, host: str, paths: Sequence[ReadPath], user: str) -> dict[ReadPath, bytes]:
+        """Returns the stamps of distinct paths on a host; none if it is not connected, or cannot tell."""
+        session = self._by_host.get(host)
+        answer = session and await self._ask(session, lambda at: AskStamps(at, tuple(paths), user), STAMP_WITHIN_S)
+        if isinstance(answer, StampsAnswer) and len(answer.stamps) == STAMP_BYTES * len(paths):
+            return dict(zip(paths, split_stamps(answer.stamps), strict=True))
+        return {}
 
     async def end_workers(self, job: Job, names: Iterable[str], *, kill_late: bool) -> tuple[list[str], bool]:
         """Ends the idle workers of the executor, map or client that a job belongs to, on the named hosts.

@@ -69,7 +69,7 @@ class LeaderServices:
         self._dispatch_loop = DispatchLoop(context, self.sessions, self.host_capacity)
         self.sessions.on_capacity = self._dispatch_loop.wake
         self._job_retention = JobRetention(context)
-        self.reuse = ReuseService(context)
+        self.reuse = ReuseService(context, self.sessions.queries)
         self._webhook_deliveries = WebhookDeliveries(context, self._ended)
         self._file_tasks = FileTasks(context, self._ended)
         self.kept_files = KeptFiles(context, self._ended)

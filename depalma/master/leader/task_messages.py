@@ -32,6 +32,7 @@ from depalma.model.data.attachments import NOTHING, Attached, Table, attached_to
 from depalma.model.output.reported_values import handed_on
 from depalma.model.protocols.agents import Assign, Assignment, JobTemplate, Kill
 from depalma.model.software.code_tree import CodeEntry
+from depalma.model.submission.reads import stamps_bytes
 from depalma.model.submission.sources import Source
 from depalma.upgrades.attachments import table_in_payload
 
@@ -242,7 +243,6 @@ class TaskMessages:
         self.data_locations.note(session.host, data_of(job.spec))
         job_outputs = job_outputs_for(state.jobs, job.spec)
         self.data_locations.note(session.host, [output.digest for output in job_outputs if output.digest])
-        user = job.spec.user if job.submitted_by else ""
         token = task_token(self._context.secrets.raft_secret, job_id, job.submitted_at)
         spec = replace(job.spec, sources=()) if job.spec.sources else job.spec  # each task is sent with its own
         if may_have_gpus(state.hosts.get(session.host)) and hides_gpus(self._context.config.settings, state):
@@ -252,7 +252,7 @@ class TaskMessages:
             spec,
             job.code_index,
             state.tree_digest(job.code_index),
-            proven_user=user,
+            proven_user=job.proven_user,
             token=token,
             job_outputs=job_outputs,
             revision=job.revision,
@@ -362,6 +362,7 @@ def _bare(state: ClusterState, job: Job, ref: AttemptRef, attempt: Attempt) -> A
         worker=attempt.worker,
         returned_attempts=sum(past.state == "returned" for past in history.attempts) if history else 0,
         checkpoint_values=handed_on((), history.values) if history else (),
+        stamps=job.keys.stamps_of(ref[1] - job.first, stamps_bytes(job.spec)) if job.keys else b"",
     )
     kept = job.resumption.checkpoints.get(checkpoint_owner(job, ref[1])) if job.resumption else None
     if kept is None or kept.current is None:

@@ -323,6 +323,10 @@ class Host:
         """Whether it has no sandbox, and is not allowed to run the jobs of personal tokens without one."""
         return self.facts is not None and self.facts.isolation.refuses_personal_jobs
 
+    def cannot_seal(self, request: ResourceRequest) -> bool:
+        """Returns whether the request's tasks are sealed, and its kernel is known to lack the means."""
+        return request.needs_landlock and self.facts is not None and self.facts.isolation.cannot_seal
+
     def lacks(self, request: ResourceRequest) -> str:
         """Returns a message about the first resource of which even the empty host has too little; empty if there is
         none.

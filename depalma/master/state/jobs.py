@@ -39,6 +39,11 @@ class Job(JobTasks):
             environment = environment_key(self.spec, authenticated=bool(name))
             self.request = request_of(self.spec, self.code_index, environment, is_personal=bool(name))
 
+    @property
+    def proven_user(self) -> str:
+        """The user in whose sandbox its tasks run; empty for a job of the shared token."""
+        return self.spec.user if self.submitted_by else ""
+
     def change_spec(self, changes: Mapping[str, object]) -> None:
         """Replaces fields of the spec.
 

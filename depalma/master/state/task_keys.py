@@ -24,17 +24,19 @@ class TaskKeysRecord(Struct, frozen=True, array_like=True, gc=False):
     keys: bytes
     origins: bytes
     reused: int
+    stamps: bytes = b""
 
 
 class TaskKeys:
     """Columns by the position of a task. They reach up to the last task that has been compared."""
 
-    __slots__ = ("_compared", "_keys", "_origins", "_search_from", "reused")
+    __slots__ = ("_compared", "_keys", "_origins", "_search_from", "_stamps", "reused")
 
     def __init__(self) -> None:
         self._compared = bytearray()
         self._keys = bytearray()
         self._origins = bytearray()  #: the task that has really run; job 0 unless the task was reused
+        self._stamps = bytearray()  #: of the paths that each task reads in place, if the job has any
         self.reused = 0
         self._search_from = 0  #: no queued task before it lacks a key; this only saves time
 
@@ -43,10 +45,13 @@ class TaskKeys:
         keys = cls()
         keys._compared, keys._keys = bytearray(record.compared), bytearray(record.keys)
         keys._origins, keys.reused = bytearray(record.origins), record.reused
+        keys._stamps = bytearray(record.stamps)
         return keys
 
     def record(self) -> TaskKeysRecord:
-        return TaskKeysRecord(bytes(self._compared), bytes(self._keys), bytes(self._origins), self.reused)
+        return TaskKeysRecord(
+            bytes(self._compared), bytes(self._keys), bytes(self._origins), self.reused, bytes(self._stamps)
+        )
 
     def has_key(self, position: int) -> bool:
         """Returns whether a task has been compared. It may start only then."""
@@ -68,8 +73,15 @@ class TaskKeys:
         job, task = _ORIGIN.unpack_from(self._origins, position * _ORIGIN.size)
         return (job, task) if job else None
 
-    def put(self, position: int, key: bytes, origin: TaskId | None) -> None:
-        """Records the key of a task that had none, and its origin if it is reused."""
+    def stamps_of(self, position: int, size_bytes: int) -> bytes:
+        """Returns the stamps that a task's key was made of, which have this size; zeros if there were none."""
+        return bytes(self._stamps[position * size_bytes : (position + 1) * size_bytes]).ljust(size_bytes, b"\0")
+
+    def put(self, position: int, key: bytes, origin: TaskId | None, stamps: bytes = b"") -> None:
+        """Records the key of a task that had none, with its stamps, and its origin if it is reused."""
+        start = position * len(stamps)
+        self._stamps += bytes(max(0, start - len(self._stamps)))
+        self._stamps[start : start + len(stamps)] = stamps
         if (missing := position + 1 - len(self._compared)) > 0:
             self._compared += bytes(missing)
             self._keys += bytes(missing * KEY_BYTES)

@@ -80,7 +80,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         "memory_max_bytes sources durable indices hosts terminal idle_s ports gpu_memory_bytes gpu_model idle_gpu_s "
         "keep share readers reuse",
         readers="argv line shell script columns function cwd stdout stderr outputs checkpoint project data image "
-        "entrypoint preload each_file prune",
+        "entrypoint preload each_file prune reads",
         owner="env function_pickle arguments inputs stdin",
         # Views show the paths of a submission to readers, in fields of their own.
         nobody="mail_type mail_user parent log_levels keep_state private_workers submit_directory host_cwd "

@@ -14,6 +14,8 @@ NO_SANDBOX = (
     "has no sandbox, and so takes no job of a personal token; "
     "allow user namespaces there, or set `allow_no_sandbox: true` in its entry of the masters' cluster file"
 )
+#: Said of a host whose `Isolation.cannot_seal` is set.
+NO_SEAL = "cannot seal tasks with --reuse, since its kernel lacks Landlock or is older than Linux 6.2"
 
 HostState = Literal["up", "suspect", "lost", "draining", "drained", "lagging", "kicked", "owner", "down"]
 
@@ -37,6 +39,7 @@ class Isolation(Struct, frozen=True, gc=False):
     #: It has no sandbox, and the cluster file does not allow that. The leader fills this in, so the facts in logs of
     #: earlier releases refuse nothing.
     refuses_personal_jobs: bool = False
+    cannot_seal: bool = False  #: it runs tasks with `reuse` only in images
 
     @property
     def denies_namespaces(self) -> bool:
@@ -47,6 +50,7 @@ class Isolation(Struct, frozen=True, gc=False):
         """Returns this for humans, such as `people: namespaces, account: root, keys: token ca.key`."""
         parts = {"people": self.method, "account": "root" if self.is_root else "", "keys": " ".join(self.keys)}
         parts["without accounts"] = self.weaker_method
+        parts["--reuse"] = "no Landlock" if self.cannot_seal else ""
         return ", ".join(f"{name}: {value}" for name, value in parts.items() if value)
 
 

@@ -25,6 +25,7 @@ from depalma.model.output.progress import AttemptCurves, LastValues, TaskSample
 from depalma.model.software.code_tree import CodeEntry
 from depalma.model.software.environments import FailureKind, Platform
 from depalma.model.software.images import Image
+from depalma.model.submission.reads import ReadPath
 
 #: Of the WebSocket. Masters that do not confirm it are too old to refuse an agent of a later release by themselves.
 SUBPROTOCOL = "depalma"
@@ -146,6 +147,13 @@ class DirectoryAnswer(Frame, frozen=True, tag="directory"):
 
     request: int
     is_shared: bool | None  #: None = no process could look
+
+
+class StampsAnswer(Frame, frozen=True, tag="stamps"):
+    """Answers AskStamps."""
+
+    request: int
+    stamps: bytes  #: one after the other; none if no process could look
 
 
 class PrivateWorkersEnded(Frame, frozen=True, tag="private_workers_ended"):
@@ -372,6 +380,7 @@ class Assignment(Struct, frozen=True, array_like=True, gc=False):
     checkpoint_origin: str = ""  #: how that version came about
     checkpoint_values: LastValues = ()  #: what the task had reported last then, and the extremes of all its attempts
     has_planned_version: bool = False  #: an earlier attempt has committed, or that version is of an interval
+    stamps: bytes = b""  #: those of its `read_paths` that its key was made of (model/submission/reads.py)
 
     def held_parts(self, spec: JobSpec) -> int:
         """Returns the hundredths that an attempt with GPUs has of each of them."""
@@ -549,6 +558,14 @@ class AskDirectory(Frame, frozen=True, tag="ask_directory"):
     user: str
 
 
+class AskStamps(Frame, frozen=True, tag="ask_stamps"):
+    """The stamps of these distinct paths, as tasks in the sandbox of `user`, or in none, find them."""
+
+    request: int
+    paths: tuple[ReadPath, ...]
+    user: str
+
+
 #: The request number for a frame whose answer nobody awaits. Real numbers begin with 1.
 UNAWAITED = 0
 
@@ -717,6 +734,7 @@ Answer = (
     | LoadHistoryAnswer
     | Installed
     | DirectoryAnswer
+    | StampsAnswer
     | Output
     | PrivateWorkersEnded
 )
@@ -727,6 +745,7 @@ Question = (
     | AskLoadHistory
     | AskInstalled
     | AskDirectory
+    | AskStamps
     | AskOutput
     | EndPrivateWorkers
 )

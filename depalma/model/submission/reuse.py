@@ -26,6 +26,11 @@ COMPARED_BY_CONTENTS = frozenset((
     "env", "code_index", "inputs", "data", "project", "image", "attachments", "after", "sources", "arguments",
     "count", "first_index", "indices", "is_array", "each_file",
 ))  # fmt: skip
+#: Each failure of a task's own program comes with this, since nobody can tell whether the seal was the cause.
+SEALED = (
+    "it was sealed by --reuse, and so could read only what it was given, and write only to its scratch directory, "
+    "HOME and TMPDIR; --reads PATH opens another path for reading"
+)
 
 
 class ReuseForecast(Struct, frozen=True, kw_only=True):

@@ -54,11 +54,11 @@ def names_shell(spec: JobSpec) -> bool:
 
 def is_strict(spec: JobSpec) -> bool:
     """Returns whether a job's line would run under `-e -o pipefail`."""
-    return bool(spec.checkpoint) or spec.shell == "strict"
+    return bool(spec.checkpoint) or spec.reuse or spec.shell == "strict"
 
 
 def _as_run(spec: JobSpec, line: str) -> str:
-    """Makes the line of a graph's step, or of a job with a checkpoint, fail with any of its programs."""
+    """Makes the line of a graph's step, or of a job with a checkpoint or `reuse`, fail with any of its programs."""
     if not is_strict(spec):
         return line
     strict = f"set -e -o pipefail; {line}"

@@ -5,19 +5,22 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Mapping
 from functools import partial
-from itertools import batched
+from itertools import batched, chain
 
 from depalma.common.blob_files.errors import BadBlob, UnknownBlob
 from depalma.common.event_loop import Slices, in_slices
+from depalma.master.leader.agent_queries import AgentQueries
 from depalma.master.leader.context import LeaderContext
 from depalma.master.leader.reuse.contents import Contents
 from depalma.master.leader.reuse.given import Given
 from depalma.master.leader.reuse.index import KeyIndex
+from depalma.master.leader.reuse.stamps import stamps_of
 from depalma.master.state.commands import ReuseTasks
 from depalma.master.state.handlers.reuse import has_reusable_result
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.gangs import checkpoint_owner, positions_with
 from depalma.master.state.task_keys import TaskId
+from depalma.model.submission.reads import stamps_bytes
 from depalma.model.submission.reuse import KEY_BYTES
 
 #: So many tasks are compared for one log command.
@@ -39,8 +42,9 @@ def due_tasks(job: Job) -> list[int]:
 class Comparer:
     """What one leader knows of the keys of tasks, and of the contents of blobs."""
 
-    def __init__(self, context: LeaderContext) -> None:
+    def __init__(self, context: LeaderContext, queries: AgentQueries) -> None:
         self._context = context
+        self._queries = queries
         self.contents = Contents(context.blobs)
         self._index: KeyIndex | None = None
         self._indexing = asyncio.Lock()
@@ -77,6 +81,7 @@ class Comparer:
     async def compare(self, given: Given, tasks: list[int]) -> ReuseTasks:
         """Returns the log command for some `due_tasks`. Errors: contents.UNREADABLE, NoMajority."""
         job, index, slices = given.job, await self.index(), Slices()
+        given.new_stamps = await self._stamps(given, tasks) if stamps_bytes(job.spec) else {}
         keys: list[bytes] = []
         equal: list[tuple[int, int, int]] = []
         for gang in batched(tasks, job.request.gang or 1, strict=True):
@@ -88,7 +93,17 @@ class Comparer:
                     equal += ((task, *member) for task, member in zip(gang, members, strict=True))
                     break
             await slices.pause_if_due()
-        return ReuseTasks(job.id, tuple(tasks), b"".join(keys), tuple(equal), self._context.wall())
+        stamps = b"".join(given.new_stamps.values())
+        return ReuseTasks(job.id, tuple(tasks), b"".join(keys), tuple(equal), self._context.wall(), stamps)
+
+    async def _stamps(self, given: Given, tasks: list[int]) -> dict[int, bytes]:
+        """Returns by task the stamps of its paths, as they are now. Errors: contents.UNREADABLE."""
+        paths, slices = {}, Slices()
+        for task in tasks:
+            paths[task] = await given.paths_of(task)
+            await slices.pause_if_due()
+        found = await stamps_of(self._context.state, self._queries, given.job, chain(*paths.values()))
+        return {task: b"".join(map(found.__getitem__, its)) for task, its in paths.items()}
 
     async def _are_stored(self, tasks: Iterable[tuple[TaskId, bytes]]) -> bool:
         """Returns whether these tasks have these keys, and the cluster still has all that they have produced."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hmac
+import os
 from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -26,6 +27,7 @@ from depalma.model.data.attachments import attached_to
 from depalma.model.data.each_file import own_paths
 from depalma.model.jobs import OPTIONS, checkpoint_dependency
 from depalma.model.protocols.agents import JobOutput
+from depalma.model.submission.reads import NO_STAMP, ReadPath, read_paths, split_stamps, stamps_bytes
 from depalma.model.submission.reuse import COMPARED_BY_CONTENTS, KEY_BYTES, NOT_COMPARED, hides_position
 from depalma.model.submission.typed_commands import template_of
 
@@ -41,6 +43,8 @@ _PART_OF_FIELD |= dict.fromkeys(("function", "function_pickle", "python"), "the 
 _PLAIN_JOB = JobSpec(kind="command")
 _encode = msgspec.msgpack.Encoder(order="deterministic").encode
 PROJECT = "the project"
+#: Every key has this. The tasks of 0.7 were not sealed, so their results may be stale, and must match none.
+_SEALED = "sealed"
 
 
 class Part(NamedTuple):
@@ -76,6 +80,7 @@ class Given:
         self._shared_digest = b""
         self._tree: TreeIndex | None = None
         self._repeats: Counter[bytes] = Counter()
+        self.new_stamps: dict[int, bytes] = {}  #: of the tasks that are being compared
 
     async def new_key(self, index: int, is_taken: Callable[[bytes], bool]) -> bytes:
         """Returns the key for a task that has none. `is_taken` tells those that other tasks of the job have.
@@ -83,7 +88,9 @@ class Given:
         Equal tasks of one job are numbered, so that a hundred random samples do not all become copies of the first.
         """
         await self.shared()
-        digest = _part(self._shared_digest, _digest_of(await self.own(index))).digest
+        if any(stamp == NO_STAMP for _, stamp in await self._stamped_paths(index)):
+            return os.urandom(KEY_BYTES)  # It may find the path on its own host, but nobody knows with what files.
+        digest = _part(_SEALED, self._shared_digest, _digest_of(await self.own(index))).digest
         while True:
             self._repeats[digest] += 1
             if not is_taken(key := _part(digest, self._repeats[digest]).digest):
@@ -147,7 +154,21 @@ class Given:
             parts["its files of earlier jobs"] = await self._outputs(outputs)
         if digests := self._inherited_checkpoint(index):
             parts["the checkpoint that it starts from"] = await self._files([("", Stored(one)) for one in digests])
+        for path, stamp in await self._stamped_paths(index):
+            parts[path.text] = _part(stamp)
         return parts
+
+    async def paths_of(self, index: int) -> list[ReadPath]:
+        """Returns the paths that a task reads in place."""
+        spec = self.job.spec
+        return read_paths(spec, await self.argument_of(index) if spec.reads and spec.kind == "command" else None)
+
+    async def _stamped_paths(self, index: int) -> list[tuple[ReadPath, bytes]]:
+        job = self.job
+        if job.keys is None or not (size_bytes := stamps_bytes(job.spec)):
+            return []
+        stamps = self.new_stamps.get(index) or job.keys.stamps_of(index - job.first, size_bytes)
+        return [pair for pair in zip(await self.paths_of(index), split_stamps(stamps), strict=True) if pair[0].path]
 
     async def identity_of(self, index: int) -> tuple[bytes | None, int | None, int]:
         """Returns a task's argument, its index unless it is not told that, and its rank in its gang."""

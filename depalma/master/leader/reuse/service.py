@@ -10,6 +10,7 @@ from depalma.common.back_off import pauses
 from depalma.common.blob_files.errors import NoMajority
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
+from depalma.master.leader.agent_queries import AgentQueries
 from depalma.master.leader.context import LeaderContext
 from depalma.master.leader.reuse.comparison import Comparer, due_tasks
 from depalma.master.leader.reuse.contents import UNREADABLE
@@ -29,9 +30,10 @@ _JOBS_AT_ONCE = 64
 class ReuseService:
     """A new leader finds the uncompared tasks in the state, so nothing is lost with this one."""
 
-    def __init__(self, context: LeaderContext) -> None:
+    def __init__(self, context: LeaderContext, queries: AgentQueries) -> None:
         self._context = context
-        self.comparer = Comparer(context)
+        self._queries = queries
+        self.comparer = Comparer(context, queries)
         self._due: asyncio.Queue[int] = asyncio.Queue()
         self._busy: set[int] = set()  #: jobs that are in the queue, or are being compared
 
@@ -50,7 +52,7 @@ class ReuseService:
 
     async def run(self) -> None:
         """Works until it is cancelled. Jobs are compared side by side, so that a slow input delays no other."""
-        self.comparer = Comparer(self._context)  # Other leaders have added keys.
+        self.comparer = Comparer(self._context, self._queries)  # Other leaders have added keys.
         self._due, self._busy = asyncio.Queue(), set()
         for job_id in self._context.state.jobs:
             self._note(job_id)

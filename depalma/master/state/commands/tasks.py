@@ -159,6 +159,7 @@ class ReuseTasks(LogCommand, frozen=True, tag="task.reuse"):
     keys: bytes  #: of these tasks, one after the other
     equal: tuple[tuple[int, int, int], ...]  #: a task, and the job and the index of the earlier one
     at: float
+    stamps: bytes = b""  #: of these tasks' `read_paths`, one after the other; none if no host has looked
 
 
 class StoreLeftFiles(LogCommand, frozen=True, tag="task.store_left_files"):

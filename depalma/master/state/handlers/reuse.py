@@ -15,6 +15,7 @@ from depalma.master.state.queue.gangs import positions_with
 from depalma.master.state.resumption import TaskCheckpoints
 from depalma.master.state.steps import Steps, batches
 from depalma.master.state.task_states import QUEUED, SUCCEEDED
+from depalma.model.submission.reads import stamps_bytes
 from depalma.model.submission.reuse import KEY_BYTES
 
 
@@ -48,6 +49,8 @@ def _fits(jobs: Mapping[int, Job], job: Job, command: ReuseTasks) -> Steps[bool]
     """Returns whether all tasks still await their keys, all earlier ones can be reused, and no gang is split."""
     if job.keys is None or not job.awaits_keys or len(command.keys) != KEY_BYTES * len(command.indices):
         return False
+    if len(command.stamps) not in (0, stamps_bytes(job.spec) * len(command.indices)):
+        return False
     keys, reused = _keys_of(command), {task for task, _, _ in command.equal}
     if len(reused) < len(command.equal) or any(first >= second for first, second in pairwise(command.indices)):
         return False
@@ -66,17 +69,19 @@ def apply_comparison(jobs: Mapping[int, Job], job: Job, command: ReuseTasks) -> 
     """Records the keys in a job, and ends the tasks that are reused. A dry run does that to jobs of its own."""
     assert job.keys is not None
     equal = {task: (jobs[earlier], index) for task, earlier, index in command.equal}
-    for batch in batches(_keys_of(command).items()):
-        for task, key in batch:
+    size_bytes = stamps_bytes(job.spec)
+    for batch in batches(enumerate(_keys_of(command).items())):
+        for at, (task, key) in batch:
+            stamps = command.stamps[at * size_bytes : (at + 1) * size_bytes]
             if task in equal:
                 earlier, index = equal[task]
-                job.keys.put(task - job.first, key, earlier.origin_of(index) or (earlier.id, index))
+                job.keys.put(task - job.first, key, earlier.origin_of(index) or (earlier.id, index), stamps)
                 job.take_result(task, earlier, index, command.at)
                 _take_checkpoint(job, task, earlier, index)
                 if job.spec.prune and job.spec.prune == earlier.spec.prune and earlier.resumption:
                     job.ensure_resumption().ladder.enter_copy(task, earlier.resumption.ladder, index)
             else:
-                job.keys.put(task - job.first, key, None)
+                job.keys.put(task - job.first, key, None, stamps)
         yield
 
 

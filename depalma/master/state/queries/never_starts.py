@@ -15,7 +15,7 @@ from depalma.master.state.queue.label_constraints import broken, rule_of
 from depalma.master.state.queue.quotas import amount, holders_of, in_units, in_words
 from depalma.master.state.queue.resource_requests import GPUS, ResourceRequest
 from depalma.master.state.steps import Steps
-from depalma.model.machines.hosts import NO_SANDBOX
+from depalma.model.machines.hosts import NO_SANDBOX, NO_SEAL
 from depalma.model.text.amounts import counted
 
 _MOST_KNOWN = 10_000
@@ -139,6 +139,8 @@ def _shortfalls(request: ResourceRequest, host: Host) -> list[_Shortfall]:
             # A host with other cards is nearer than one without any.
             distance = 1 - (capacity + min(needed, host.capacity(name))) / 2 / needed
             found.append(_Shortfall(request.need_in_words(name), f"has {host.has_in_words(request, name)}", distance))
+    if host.cannot_seal(request):
+        found.append(_Shortfall("Landlock", NO_SEAL, distance=0.0))
     if request.is_personal and host.refuses_personal_jobs:  # last, since its words end with the remedy
         found.append(_Shortfall("a sandbox", NO_SANDBOX, distance=0.0))
     return found

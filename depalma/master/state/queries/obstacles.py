@@ -28,6 +28,7 @@ OBSTACLES = {
     "release": "run an agent of the previous release",
     "namespaces": "deny the user namespaces that images need",
     "sandbox": "have no sandbox, which jobs of personal tokens need",
+    "seal": "cannot seal tasks with --reuse, for want of Landlock",
     "drained": "are draining or drained",
     "down": "are not connected",
     "driver": "have a GPU driver that the job's image does not accept",
@@ -102,6 +103,8 @@ def _first(request: ResourceRequest, host: Host, slots: float) -> str:
         return "label"
     if request.is_personal and host.refuses_personal_jobs:
         return "sandbox"
+    if host.cannot_seal(request):
+        return "seal"
     if not host.takes_work:
         return "unhealthy" if host.failed_check else _OF_STATE.get(host.shown_state, "down")
     if host.is_outdated:

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from depalma.master.state.hosts import Host
 from depalma.master.state.queue.label_constraints import broken
 from depalma.master.state.queue.resource_requests import ResourceRequest
-from depalma.model.machines.hosts import NO_SANDBOX
+from depalma.model.machines.hosts import NO_SANDBOX, NO_SEAL
 from depalma.model.software.environments import is_image
 from depalma.model.text.amounts import counted
 
@@ -31,6 +31,8 @@ def misfit(request: ResourceRequest, host: Host, slots: float, *, any_software: 
         return wrong
     if request.is_personal and host.refuses_personal_jobs:
         return NO_SANDBOX
+    if host.cannot_seal(request):
+        return NO_SEAL
     if request.python and not any_software and host.facts is not None and host.facts.python != request.python:
         return f"runs Python {host.facts.python}, the job needs {request.python}"
     if host.state != "up":
@@ -86,6 +88,7 @@ def suits(request: ResourceRequest, host: Host) -> bool:
         and (not request.group or request.group in host.groups)
         and not broken(request.labels, host.labels)
         and not (request.is_personal and host.refuses_personal_jobs)
+        and not host.cannot_seal(request)
         and any(host.slots >= each.slots and not host.lacks(each) for each in request.variants)
     )
 

@@ -58,6 +58,7 @@ class ResourceRequest(NamedTuple):
     one_per_host: bool = False  #: no two members of a gang share a host
     sharing_hosts: tuple[str, ...] = ()  #: the only ones that have the job's directory; empty = any will do
     is_personal: bool = False  #: a personal token has submitted the job, so its tasks run in their user's sandbox
+    needs_landlock: bool = False  #: its tasks are sealed, and not by the mounts of an image
 
     def allows(self, host: str) -> bool:
         """Returns whether tasks may run on a host of this name."""
@@ -89,6 +90,7 @@ def request_of(spec: JobSpec, code_index: int, environment: str = "", *, is_pers
         environment, cards=_card_filter(spec), one_per_host=spec.hosts > 0,
         pool=pool_of(spec, code_index) if needs else "",
         sharing_hosts=spec.submit_directory.hosts if spec.submit_directory else (), is_personal=is_personal,
+        needs_landlock=spec.reuse and spec.image is None,
     )  # fmt: skip
 
 

@@ -1,0 +1,85 @@
+"""Seals a process that is about to become a task with `reuse`: it can use only the listed paths. Standard library only.
+
+```
+scratch/SLOT/task.home/   HOME of the sealed process; empty when it starts
+scratch/SLOT/task.tmp/    likewise its TMPDIR
+```
+"""
+
+from __future__ import annotations
+
+import contextlib
+import glob
+import json
+import os
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from depalma.agent.monitor import landlock
+from depalma.agent.monitor.short_paths import short_tmpdir
+
+#: This variable brings a `Seal` to the monitor. The process does not get it.
+SEAL = "DEPALMA_SEAL"
+_HOME, _TMP = ".home", ".tmp"
+#: Devices, and what the kernel says of itself. CUDA writes to /proc, and a task joins its control group in /sys.
+_OF_THE_KERNEL = ("/dev", "/proc", "/sys")
+#: A Python that is installed there is a part of the system, and has no directory of its own.
+_SYSTEM_PREFIXES = ("/", "/usr", "/usr/local")
+
+
+class Seal(NamedTuple):
+    """What a process may use, each with all that is below it."""
+
+    scratch: str
+    writable: Sequence[str]  #: directories of the agent
+    readable: Sequence[str]  #: those that are missing are passed over
+    python: str = ""  #: an interpreter whose `python_paths` are readable too
+
+    @classmethod
+    def decode(cls, text: bytes) -> Seal:
+        return cls(*json.loads(text))
+
+    def encode(self) -> bytes:
+        return json.dumps(self).encode()
+
+
+def python_paths(interpreter: str) -> list[str]:
+    """Returns what an interpreter consists of: its virtual environment, if any, and its installation. It may hang."""
+    environment = os.path.dirname(os.path.dirname(interpreter))
+    paths, programs = [], [os.path.realpath(interpreter)]
+    with contextlib.suppress(OSError), open(f"{environment}/pyvenv.cfg", errors="surrogateescape") as settings:
+        paths.append(environment)
+        values = {name.strip(): value.strip() for name, _, value in (line.partition("=") for line in settings)}
+        if not os.path.islink(interpreter) and "home" in values:  # It is a copy, as `venv --copies` makes it.
+            programs.append(f"{values['home']}/python")
+    for program in programs:
+        prefix = os.path.dirname(os.path.dirname(program))
+        is_installation = prefix not in _SYSTEM_PREFIXES and glob.glob("lib*/python3*/os.py", root_dir=prefix)
+        paths.append(prefix if is_installation else programs[0])
+    return paths
+
+
+def empty_places(scratch: str, trash: str) -> None:
+    """Makes sure that the home and the temporary directory beside a scratch directory are empty. Errors: OSError."""
+    for path in (scratch + _HOME, scratch + _TMP):
+        with contextlib.suppress(FileNotFoundError):
+            if os.lstat(path).st_mode == 0o40700 and not os.listdir(path):
+                continue
+            if not os.path.islink(path):
+                os.chmod(path, 0o700)  # A directory that must not be written cannot be moved either.
+            os.rename(path, f"{trash}/{os.urandom(8).hex()}.sealed")
+        os.makedirs(path, 0o700)
+
+
+def enter(seal: Seal) -> dict[bytes, bytes]:
+    """Seals the calling process for good, and returns the variables that name its places. It may hang.
+
+    Errors: OSError.
+    """
+    for path in seal.writable:
+        if not os.path.isdir(path):
+            os.makedirs(path, 0o700, exist_ok=True)
+    variables = {b"HOME": os.fsencode(seal.scratch + _HOME), b"TMPDIR": os.fsencode(short_tmpdir(seal.scratch + _TMP))}
+    of_python = python_paths(seal.python) if seal.python else ()
+    landlock.allow_only(readable=(*seal.readable, *of_python), writable=(*seal.writable, *_OF_THE_KERNEL))
+    return variables

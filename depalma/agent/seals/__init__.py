@@ -1,0 +1,1 @@
+"""Lets a task with `reuse` read only what counts (docs/adr/0081)."""

@@ -1,0 +1,93 @@
+"""Stamps the paths that sealed tasks read in place: for the leader's keys, and when an attempt starts and ends."""
+
+from __future__ import annotations
+
+import asyncio
+import marshal
+import secrets
+import sys
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+from depalma.agent.code.host_commands import HostCommands, Interrupted
+from depalma.agent.directory.untrusted_files import open_regular
+from depalma.agent.sandboxes.task_directories import TaskDirectories
+from depalma.agent.seals import stamping
+from depalma.model.protocols.agents import Answer, AskStamps, StampsAnswer
+from depalma.model.submission.reads import STAMP_BYTES, STAMP_WITHIN_S, ReadPath
+
+_AGAIN_S = 1.0
+Stamps = dict[ReadPath, bytes]
+
+
+class _Look:
+    """The paths that attempts of one job wait for. One process stamps them all."""
+
+    def __init__(self) -> None:
+        self.paths: set[ReadPath] = set()
+        self.found: asyncio.Task[Stamps]
+
+
+class Stamper:
+    """Runs `stamping.py`."""
+
+    def __init__(self, commands: HostCommands, directories: TaskDirectories, send: Callable[[Answer], None]) -> None:
+        self._commands = commands
+        self._directories = directories
+        self._send = send
+        self._next: dict[int, _Look] = {}  #: by job: the look that has not begun yet
+        self._last: dict[int, _Look] = {}  #: by job: the newest look that has not ended
+
+    async def answer(self, ask: AskStamps) -> None:
+        """Answers the leader."""
+        try:
+            found = await self._stamp(ask.paths, ask.user)
+        except (OSError, Interrupted):
+            found = {}
+        self._send(StampsAnswer(ask.request, b"".join(found.values())))
+
+    async def stamps(self, paths: Iterable[ReadPath], job: int, user: str) -> Stamps:
+        """Returns the stamps of some paths of a job, and perhaps of others. Errors: OSError."""
+        # Only a look that begins after this call can tell. All calls during a long one share the next.
+        look = self._next.get(job)
+        if look is None:
+            look = self._next[job] = _Look()
+            look.found = asyncio.create_task(self._after(self._last.get(job), look, job, user))
+            self._last[job] = look
+        look.paths.update(paths)
+        return await asyncio.shield(look.found)
+
+    async def _after(self, earlier: _Look | None, look: _Look, job: int, user: str) -> Stamps:
+        """Takes a look once the job's earlier one has ended. Errors: OSError."""
+        try:
+            if earlier is not None:
+                await asyncio.wait([earlier.found])
+            del self._next[job]
+            while True:
+                try:
+                    return await self._stamp(look.paths, user)
+                except Interrupted:  # A task may outlast an outage, during which no process starts.
+                    await asyncio.sleep(_AGAIN_S)
+        finally:
+            if self._last[job] is look:
+                del self._last[job]
+
+    async def _stamp(self, paths: Iterable[ReadPath], user: str) -> Stamps:
+        """Returns the stamp of each path. Errors: OSError, Interrupted."""
+        paths, directory, name = list(paths), self._directories.prepare(user), f"{secrets.token_hex(8)}.stamps"
+        question, answer = directory.given / name, directory.spool / name
+        argv = [sys.executable, "-I", "-S", stamping.__file__, str(question), f"{directory.path}/spool/{name}"]
+        argv.append(str(STAMP_BYTES))
+        try:
+            question.write_bytes(marshal.dumps(list(map(tuple, paths))))
+            async with asyncio.timeout(STAMP_WITHIN_S):
+                done = await self._commands.run(argv, None, cwd=Path("/"), variables={}, user=user)
+            if done.exit_code:
+                raise OSError(done.reason)
+            with open_regular(answer) as file:
+                return {path: file.read(STAMP_BYTES) for path in paths}
+        except TimeoutError:
+            raise OSError(f"there was no answer within {STAMP_WITHIN_S / 60:g} minutes") from None
+        finally:
+            question.unlink(missing_ok=True)
+            answer.unlink(missing_ok=True)
