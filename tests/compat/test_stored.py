@@ -122,7 +122,7 @@ def work_goes_on(cluster: StoredCluster, expected: dict[str, Any], ids: dict[str
         if "held-line" in ids:
             typed_commands_and_attachments_run(client, ids, python)
         if "reuses" in ids:
-            results_are_reused_and_files_get_their_tasks(client, ids)
+            reused_results_open_and_files_get_their_tasks(client, ids)
             checkpoints_of_each_origin_are_there(client, ids, cluster.folder)
             kept = client.command(["cat", "model"], inputs=[f"job:{ids['kept-unnamed']}"], on_host="h2")
             assert printed_by(kept) == "unnamed\n"
@@ -284,9 +284,10 @@ def typed_commands_and_attachments_run(client: Client, ids: dict[str, int], pyth
         assert list(client.job(ids[name]).wait(60).results()) == results
 
 
-def results_are_reused_and_files_get_their_tasks(client: Client, ids: dict[str, int]) -> None:
-    """A task is reused only if today's release computes the key that the stored task has."""
-    assert printed_by(client.job(ids["held-reuses"])) == f"computed in job {ids['computes']}\n"
+def reused_results_open_and_files_get_their_tasks(client: Client, ids: dict[str, int]) -> None:
+    """The tasks of 0.7 were not sealed, so their results open, but none is reused any more."""
+    assert client.job(ids["reuses"]).logs() == f"computed in job {ids['computes']}\n"
+    assert printed_by(client.job(ids["held-reuses"])) == f"computed in job {ids['held-reuses']}\n"
     client.job(ids["held-splits"]).release()
     for job in (client.job(ids["held-each-file"]), client.job(ids["held-own-files"])):
         assert (printed_by(job), job.logs(1)) == ("one\n", "two\n")

@@ -37,6 +37,7 @@ from tests.support.images import (
     symlink,
     tar_of,
 )
+from tests.support.outside_edits import check_random_edits, outside_directory
 from tests.support.package_server import serving
 from tests.support.processes import living
 from tests.system.calm import CALM, START_S
@@ -370,6 +371,18 @@ def test_a_worker_runs_on_the_oldest_python(ann, app, tmp_path, options):
     job = ann.map("steps:step", ["saved"], image=app, project=tmp_path, checkpoint="ckpt", **options)
     assert list(job.results(100)) == [((3, 11), False)]
     assert (job.checkpoint() / "state").read_text() == "saved"
+
+
+@pytest.mark.parametrize("token", ["ann", "client"])
+def test_a_sealed_task_sees_of_its_host_only_what_it_reads(request, token, app, top):
+    client = request.getfixturevalue(token)
+    with outside_directory() as outside:
+        check_random_edits(client, outside, 4, image=app)
+        assert output_of(client.command(shell(f"ls {outside}"), image=app, reads=outside)) == "value"
+        assert client.command(["true"], image=app, reuse=True, cwd=str(outside)).wait(100).state == "failed"
+    lists_shared_folder = shell(f"test -e {top}/driver")
+    assert client.command(lists_shared_folder, image=app).wait(100).state == "succeeded"
+    assert client.command(lists_shared_folder, image=app, reuse=True).wait(100).state == "failed"
 
 
 def test_functions_run_with_the_python_of_the_image(ann, app, registry, layout):

@@ -6,12 +6,17 @@ A model says which tasks may run: those whose own command, variables and files i
 from __future__ import annotations
 
 import json
+import os
 import random
 import sys
 
 import pytest
 
+from depalma import Client
+from tests.support import other_account
+from tests.support.outside_edits import check_random_edits, outside_directory
 from tests.support.seeds import SEED
+from tests.system.calm import CALM, START_S
 from tests.system.test_reuse import witness  # noqa: F401
 
 pytestmark = pytest.mark.long
@@ -109,3 +114,16 @@ def test_only_what_an_edit_reaches_runs(cluster, ctl, witness, tmp_path, tmp_pat
             del kept[job]
         pipeline.edit()
         pipeline.edit()
+
+
+@pytest.mark.skipif(os.getuid() != 0, reason="only root can start agents under another account")
+@pytest.mark.parametrize("kind", ["shared token", "namespaces", "landlock", "accounts"])
+def test_no_edit_outside_gives_an_old_result(start_cluster, kind):
+    with outside_directory() as top, outside_directory() as outside:
+        (top / "agent").mkdir()
+        settings = CALM | {"run_as": "person" if kind == "accounts" else "agent"}
+        with start_cluster(masters=1, agents=1, directory=top / "lab", settings=settings, start_s=START_S) as own:
+            own._fork_server = None  # A fork would ignore the program that changes the account.
+            other_account.restart_agent(own, "h1", kind.replace("shared token", "namespaces"), ())
+            with own.client() as shared, Client(own.masters, token=shared.add_user("ann").token, ca=own.ca) as ann:
+                check_random_edits(shared if kind == "shared token" else ann, outside, ROUNDS)

@@ -61,6 +61,10 @@ def test_personal_jobs_go_there_only_once_the_cluster_file_allows_it(cluster, cl
             assert spread.wait(60).state == "succeeded"
             assert {task.host for task in spread.tasks()} == {"h1"}
             assert REMEDY in ann.dry_run(["true"], on_host="h9").no_host
+            sealed = client.command(["true"], reuse=True, array=8)
+            assert (sealed.wait(60).state, {task.host for task in sealed.tasks()}) == ("succeeded", {"h1"})
+            unsealable = client.command(["echo"], reuse=True, on_host="h9")
+            wait_until(lambda: "cannot seal tasks with --reuse" in unsealable.why())
             bound = ann.command(["true"], on_host="h9")
 
             ctl("host", "drain", "h1")

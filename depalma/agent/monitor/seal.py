@@ -9,13 +9,13 @@ scratch/SLOT/task.tmp/    likewise its TMPDIR
 from __future__ import annotations
 
 import contextlib
-import glob
 import json
 import os
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from depalma.agent.monitor import landlock
+from depalma.agent.monitor.python_paths import python_paths
 from depalma.agent.monitor.short_paths import short_tmpdir
 
 #: This variable brings a `Seal` to the monitor. The process does not get it.
@@ -23,8 +23,6 @@ SEAL = "DEPALMA_SEAL"
 _HOME, _TMP = ".home", ".tmp"
 #: Devices, and what the kernel says of itself. CUDA writes to /proc, and a task joins its control group in /sys.
 _OF_THE_KERNEL = ("/dev", "/proc", "/sys")
-#: A Python that is installed there is a part of the system, and has no directory of its own.
-_SYSTEM_PREFIXES = ("/", "/usr", "/usr/local")
 
 
 class Seal(NamedTuple):
@@ -41,22 +39,6 @@ class Seal(NamedTuple):
 
     def encode(self) -> bytes:
         return json.dumps(self).encode()
-
-
-def python_paths(interpreter: str) -> list[str]:
-    """Returns what an interpreter consists of: its virtual environment, if any, and its installation. It may hang."""
-    environment = os.path.dirname(os.path.dirname(interpreter))
-    paths, programs = [], [os.path.realpath(interpreter)]
-    with contextlib.suppress(OSError), open(f"{environment}/pyvenv.cfg", errors="surrogateescape") as settings:
-        paths.append(environment)
-        values = {name.strip(): value.strip() for name, _, value in (line.partition("=") for line in settings)}
-        if not os.path.islink(interpreter) and "home" in values:  # It is a copy, as `venv --copies` makes it.
-            programs.append(f"{values['home']}/python")
-    for program in programs:
-        prefix = os.path.dirname(os.path.dirname(program))
-        is_installation = prefix not in _SYSTEM_PREFIXES and glob.glob("lib*/python3*/os.py", root_dir=prefix)
-        paths.append(prefix if is_installation else programs[0])
-    return paths
 
 
 def empty_places(scratch: str, trash: str) -> None:

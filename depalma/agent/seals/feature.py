@@ -19,7 +19,8 @@ from depalma.agent.host.host_facts import printable
 from depalma.agent.launch.feature import Feature, Preparer
 from depalma.agent.launch.plan import LaunchPlan, Process
 from depalma.agent.launch.variables import Source
-from depalma.agent.monitor.seal import Seal, python_paths
+from depalma.agent.monitor.python_paths import python_paths
+from depalma.agent.monitor.seal import Seal
 from depalma.agent.sandboxes.layout import account_variables
 from depalma.agent.scratch.feature import read_argument
 from depalma.agent.seals.stamps import Stamper
@@ -133,7 +134,9 @@ class SealChecks:
                 await self._blobs.have(given.argument_blob, FETCH_FOR_S)
             argument = read_argument(given, self._blobs.cache.directory) if is_command else None
             paths = read_paths(attempt.job.spec, argument)
-            found = await self._stamper.stamps(paths, attempt.job.id, attempt.job.template.proven_user)
+            # Short tasks start by the look at the end of the one before. What that misses, their own end shows.
+            job, user = attempt.job.id, attempt.job.template.proven_user
+            found = await self._stamper.stamps(paths, job, user, may_be_recent=not has_run)
         except (DepalmaError, OSError, ValueError) as error:
             return printable(f"the paths that it reads cannot be looked at: {error}")
         return printable(reads_problem(paths, given.stamps, found, has_run=has_run))

@@ -2,7 +2,7 @@
 
 Started by file name as `stamping.py QUESTION ANSWER STAMP_BYTES`, in the user's sandbox, since only that has the tasks'
 view and rights, and since a file server may hang. The first file holds `marshal` data: a list of paths, each with
-whether it is a Python interpreter. The second gets their stamps, one after the other.
+whether it is a Python interpreter, and whether caches are to be passed over. The second gets their stamps.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from collections.abc import Iterator
 if __name__ == "__main__":  # started isolated (-I -S): the package is found above this file
     sys.path.insert(0, os.path.abspath(f"{__file__}/../../../.."))
 
-from depalma.agent.monitor.seal import python_paths
+from depalma.agent.monitor.python_paths import python_paths
 
 #: See statx(2). NFS would otherwise answer from its cache, which misses the edits of the last minute.
 _AT_CWD, _NO_FOLLOW, _FORCE_SYNC, _TYPE_TIME_AND_SIZE = -100, 0x100, 0x2000, 0x241
@@ -28,7 +28,7 @@ _status = ctypes.create_string_buffer(256)
 _statx = ctypes.CDLL(None).statx
 
 
-def _entries(top: bytes) -> Iterator[tuple[object, ...]]:
+def _entries(top: bytes, flags: int) -> Iterator[tuple[object, ...]]:
     """Yields what counts of a path and of all that is below it. Only `top` itself is followed if it is a link.
 
     What cannot be looked at cannot be read by a task either, so only its name counts.
@@ -37,7 +37,7 @@ def _entries(top: bytes) -> Iterator[tuple[object, ...]]:
     while names:
         name = names.pop()
         path = top + name
-        if _statx(_AT_CWD, path, _FORCE_SYNC | (_NO_FOLLOW if name else 0), _TYPE_TIME_AND_SIZE, _status):
+        if _statx(_AT_CWD, path, flags | (_NO_FOLLOW if name else 0), _TYPE_TIME_AND_SIZE, _status):
             yield (name,)
             continue
         mode, *size_and_time = _MODE_SIZE_AND_TIME.unpack_from(_status)
@@ -52,17 +52,18 @@ def _entries(top: bytes) -> Iterator[tuple[object, ...]]:
             yield (name,)
 
 
-def stamp(path: bytes, size_bytes: int, *, is_python: bool) -> bytes:
+def stamp(path: bytes, size_bytes: int, *, is_python: bool, is_uncached: bool) -> bytes:
     """Returns the stamp of a path; zeros if it is not an absolute path that exists."""
     if not (path.startswith(b"/") and os.path.exists(path)):
         return bytes(size_bytes)
     digest = hashlib.blake2b(digest_size=size_bytes)
     for top in python_paths(os.fsdecode(path)) if is_python else [path]:
-        for entry in _entries(os.fsencode(top)):
+        for entry in _entries(os.fsencode(top), _FORCE_SYNC if is_uncached else 0):
             digest.update(repr(entry).encode())
     return digest.digest()
 
 
 if __name__ == "__main__":
     with open(sys.argv[1], "rb") as question, open(sys.argv[2], "wb") as answer:
-        answer.writelines(stamp(path, int(sys.argv[3]), is_python=flag) for path, flag in marshal.load(question))
+        for path, is_python, is_uncached in marshal.load(question):
+            answer.write(stamp(path, int(sys.argv[3]), is_python=is_python, is_uncached=is_uncached))

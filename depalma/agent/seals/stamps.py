@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import marshal
 import secrets
 import sys
-from collections.abc import Callable, Iterable
+import time
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 from depalma.agent.code.host_commands import HostCommands, Interrupted
@@ -17,6 +19,8 @@ from depalma.model.protocols.agents import Answer, AskStamps, StampsAnswer
 from depalma.model.submission.reads import STAMP_BYTES, STAMP_WITHIN_S, ReadPath
 
 _AGAIN_S = 1.0
+#: A look is recent for this long, and for twice as long as it has taken.
+_RECENT_S = 2.0
 Stamps = dict[ReadPath, bytes]
 
 
@@ -37,25 +41,31 @@ class Stamper:
         self._send = send
         self._next: dict[int, _Look] = {}  #: by job: the look that has not begun yet
         self._last: dict[int, _Look] = {}  #: by job: the newest look that has not ended
+        self._recent: dict[int, tuple[Stamps, float]] = {}  #: by job: the last that has, and until when it is recent
 
     async def answer(self, ask: AskStamps) -> None:
         """Answers the leader."""
         try:
-            found = await self._stamp(ask.paths, ask.user)
+            found = await self._stamp(ask.paths, ask.user, is_for_key=True)
         except (OSError, Interrupted):
             found = {}
         self._send(StampsAnswer(ask.request, b"".join(found.values())))
 
-    async def stamps(self, paths: Iterable[ReadPath], job: int, user: str) -> Stamps:
-        """Returns the stamps of some paths of a job, and perhaps of others. Errors: OSError."""
+    async def stamps(self, paths: Sequence[ReadPath], job: int, user: str, *, may_be_recent: bool) -> Stamps:
+        """Returns the stamps of some paths of a job, as they are now, or were at a recent look. Errors: OSError."""
+        now_s = time.monotonic()
+        self._recent = {each: known for each, known in self._recent.items() if known[1] > now_s}
+        recent = self._recent[job][0] if may_be_recent and job in self._recent else {}
+        if not (wanted := {one for one in paths if one not in recent}):
+            return recent
         # Only a look that begins after this call can tell. All calls during a long one share the next.
         look = self._next.get(job)
         if look is None:
             look = self._next[job] = _Look()
             look.found = asyncio.create_task(self._after(self._last.get(job), look, job, user))
             self._last[job] = look
-        look.paths.update(paths)
-        return await asyncio.shield(look.found)
+        look.paths |= wanted
+        return recent | await asyncio.shield(look.found)
 
     async def _after(self, earlier: _Look | None, look: _Look, job: int, user: str) -> Stamps:
         """Takes a look once the job's earlier one has ended. Errors: OSError."""
@@ -64,22 +74,25 @@ class Stamper:
                 await asyncio.wait([earlier.found])
             del self._next[job]
             while True:
-                try:
-                    return await self._stamp(look.paths, user)
-                except Interrupted:  # A task may outlast an outage, during which no process starts.
-                    await asyncio.sleep(_AGAIN_S)
+                began_s = time.monotonic()
+                with contextlib.suppress(Interrupted):
+                    found = await self._stamp(look.paths, user, is_for_key=False)
+                    self._recent[job] = found, time.monotonic() + _RECENT_S + 2 * (time.monotonic() - began_s)
+                    return found
+                await asyncio.sleep(_AGAIN_S)  # A task may outlast an outage, during which no process starts.
         finally:
             if self._last[job] is look:
                 del self._last[job]
 
-    async def _stamp(self, paths: Iterable[ReadPath], user: str) -> Stamps:
+    async def _stamp(self, paths: Iterable[ReadPath], user: str, *, is_for_key: bool) -> Stamps:
         """Returns the stamp of each path. Errors: OSError, Interrupted."""
         paths, directory, name = list(paths), self._directories.prepare(user), f"{secrets.token_hex(8)}.stamps"
         question, answer = directory.given / name, directory.spool / name
         argv = [sys.executable, "-I", "-S", stamping.__file__, str(question), f"{directory.path}/spool/{name}"]
         argv.append(str(STAMP_BYTES))
         try:
-            question.write_bytes(marshal.dumps(list(map(tuple, paths))))
+            # A file server is asked about each of a Python's many files only for a key, and not for each task.
+            question.write_bytes(marshal.dumps([(*one, is_for_key or not one.is_python) for one in paths]))
             async with asyncio.timeout(STAMP_WITHIN_S):
                 done = await self._commands.run(argv, None, cwd=Path("/"), variables={}, user=user)
             if done.exit_code:

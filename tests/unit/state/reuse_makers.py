@@ -6,6 +6,7 @@ from depalma.master.leader.reuse.comparison import due_tasks
 from depalma.master.state import commands as c
 from depalma.master.state.handlers.reuse import has_reusable_result
 from depalma.model import Dependency, JobSpec
+from depalma.model.submission.reads import STAMP_BYTES
 from depalma.model.submission.reuse import KEY_BYTES
 
 
@@ -18,7 +19,8 @@ def comparison(bench, job):
         for task in tasks
         if has_reusable_result(earlier, earlier.first + task - job.first, keys[task])
     }
-    return c.ReuseTasks(job.id, tuple(tasks), b"".join(keys.values()), tuple(equal.values()), bench.now)
+    stamps = b"".join(key[-STAMP_BYTES:] for key in keys.values()) * len(job.spec.reads)
+    return c.ReuseTasks(job.id, tuple(tasks), b"".join(keys.values()), tuple(equal.values()), bench.now, stamps)
 
 
 def reuse(fuzzer):
@@ -26,6 +28,6 @@ def reuse(fuzzer):
     if due := [job for job in bench.state.jobs.values() if job.awaits_keys]:
         return comparison(bench, rng.choice(due))
     after = (Dependency(fuzzer.job_id(), rng.choice(["ok", "any"]), each=rng.random() < 0.7),)
-    more = rng.choice([{}, {"gang": 2}, {"after": after}, {"open": True}, {"checkpoint": "ckpt"}])
+    more = rng.choice([{}, {"gang": 2}, {"after": after}, {"open": True}, {"checkpoint": "ckpt"}, {"reads": ("/a",)}])
     spec = JobSpec(kind="command", argv=("true",), count=rng.choice([2, 4]), reuse=True, **more)
     return c.SubmitJob(fuzzer.request(), spec, bench.now)

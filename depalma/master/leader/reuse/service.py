@@ -15,6 +15,7 @@ from depalma.master.leader.context import LeaderContext
 from depalma.master.leader.reuse.comparison import Comparer, due_tasks
 from depalma.master.leader.reuse.contents import UNREADABLE
 from depalma.master.leader.reuse.given import Given
+from depalma.master.leader.reuse.stamps import NoHost
 from depalma.master.state.cluster_state import Changes
 from depalma.master.state.commands import ReuseTasks
 from depalma.model.submission.reuse import KEY_BYTES
@@ -24,6 +25,7 @@ log = logging.getLogger(__name__)
 #: The holders of an input may be reconnecting after a fail-over. Later, the rules for missing data take over.
 _PATIENCE_S = 20.0
 _PAUSES_S = (0.01, 1.0)
+_NO_HOST_S = 2.0
 _JOBS_AT_ONCE = 64
 
 
@@ -63,11 +65,14 @@ class ReuseService:
     async def _work(self) -> None:
         while True:
             job_id = await self._due.get()
-            await self._compare_all(job_id)
-            self._busy.discard(job_id)
+            try:
+                await self._compare_all(job_id)
+                self._busy.discard(job_id)
+            except NoHost:  # That may last for days, during which this worker serves other jobs.
+                asyncio.get_running_loop().call_later(_NO_HOST_S, self._due.put_nowait, job_id)
 
     async def _compare_all(self, job_id: int) -> None:
-        """Returns when a job has no queued task without a key."""
+        """Returns when a job has no queued task without a key. Errors: NoHost."""
         context, pauses_s, began_s = self._context, pauses(*_PAUSES_S), self._context.clock()
         given = None
         while (job := context.state.jobs.get(job_id)) is not None and job.awaits_keys:
@@ -76,6 +81,8 @@ class ReuseService:
                 command = await self._comparison(given, is_patient=context.clock() < began_s + _PATIENCE_S)
                 await context.execute(command)
                 self.comparer.remember(command)
+            except NoHost:
+                raise
             except (Rejected, NotLeader, OutcomeUnknown, NoMajority, *UNREADABLE) as error:
                 log.info("comparing job %d with earlier ones: %s", job_id, error)
                 given = None
@@ -86,7 +93,7 @@ class ReuseService:
         try:
             return await self.comparer.compare(given, tasks)
         except UNREADABLE as error:
-            if is_patient:
+            if is_patient or isinstance(error, NoHost):
                 raise
             log.warning("tasks of job %d run, since what they are given cannot be read: %s", given.job.id, error)
             return ReuseTasks(given.job.id, tuple(tasks), os.urandom(KEY_BYTES * len(tasks)), (), self._context.wall())

@@ -19,12 +19,19 @@ _HOSTS_ASKED = 3
 _PATHS_AT_ONCE = 1_000
 
 
+class NoHost(OSError):
+    """No host is connected that may have a job's paths, so its tasks could not run either."""
+
+
 async def stamps_of(
     state: ClusterState, queries: AgentQueries, job: Job, paths: Iterable[ReadPath]
 ) -> dict[ReadPath, bytes]:
-    """Returns the stamps that hosts which could run the job find. Errors: OSError if none answers."""
+    """Returns the stamps that the job's hosts find. Errors: NoHost; OSError if none of them answers."""
+    # A reused task takes no resources, so a host that lacks them may look too.
+    anywhere = job.request._replace(slots=0, needs=(), alternatives=(), needs_landlock=False)
     hosts = [host for host in state.hosts.values() if queries.is_connected(host.name) and not host.is_outdated]
-    hosts = sorted((host for host in hosts if suits(job.request, host)), key=lambda host: not host.takes_work)
+    hosts = [host for host in hosts if suits(anywhere, host)]
+    hosts.sort(key=lambda host: (not suits(job.request, host), not host.takes_work))
     found = dict.fromkeys(paths, NO_STAMP)
     missing, answers = [one for one in found if one.path.startswith(b"/")], 0
     for host in hosts:
@@ -35,5 +42,5 @@ async def stamps_of(
         answers += bool(answer)
         missing = [one for one in missing if found[one] == NO_STAMP]
     if missing and not answers:
-        raise OSError(f"no host has looked at {missing[0].text}")
+        raise (OSError if hosts else NoHost)(f"no host has looked at {missing[0].text}")
     return found

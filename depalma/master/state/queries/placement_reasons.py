@@ -33,6 +33,7 @@ from depalma.master.state.task_states import CANCELLED, QUEUED, RUNNING
 from depalma.model import FINAL_STATES
 from depalma.model.api.quotes import NO_QUOTES, Quotes
 from depalma.model.machines.gpu_fractions import given
+from depalma.model.submission.reads import stamps_bytes
 
 #: Hosts that are named one by one.
 _MAX_HOSTS = 100
@@ -101,7 +102,8 @@ def waiting_reason(state: ClusterState, job: Job, quotes: Quotes = NO_QUOTES) ->
     if job.queued == 0:
         return "open: waits for more tasks" if job.open and not job.running else ""
     if job.awaits_keys:
-        return "is being compared with earlier tasks"
+        looks = ", for which one of its hosts has to look at the paths that it reads" if stamps_bytes(job.spec) else ""
+        return f"is being compared with earlier tasks{looks}"
     request = job.request
     if request.on_host and request.on_host not in state.hosts:
         return f"no host {request.on_host} is known"
