@@ -61,8 +61,8 @@ def reuse_problem(spec: JobSpec) -> str:
     is_shared = spec.submit_directory is not None and spec.submit_directory.is_shared
     if is_shared or (spec.cwd and not is_in_image):
         return (
-            "a job in a shared directory cannot be reused, since a reused task would not write there; give --in-scratch "
-            "(an executor has in_scratch), and its files with --project, --input or --reads"
+            "a job in a shared directory cannot be reused, since a reused task would not write there; "
+            "give --in-scratch (an executor has in_scratch), and its files with --project, --input or --reads"
         )
     if spec.stdout.startswith("/") or spec.stderr.startswith("/"):
         return "a reused task would not write the file of --stdout or --stderr; name that file with --output too"
