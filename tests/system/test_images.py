@@ -373,9 +373,9 @@ def test_a_worker_runs_on_the_oldest_python(ann, app, tmp_path, options):
     assert (job.checkpoint() / "state").read_text() == "saved"
 
 
-@pytest.mark.parametrize("token", ["ann", "client"])
-def test_a_sealed_task_sees_of_its_host_only_what_it_reads(request, token, app, top):
-    client = request.getfixturevalue(token)
+@pytest.mark.parametrize("has_sandbox", [True, False])
+def test_a_sealed_task_sees_of_its_host_only_what_it_reads(ann, client, has_sandbox, app, top):
+    client = ann if has_sandbox else client
     with outside_directory() as outside:
         check_random_edits(client, outside, 4, image=app)
         assert output_of(client.command(shell(f"ls {outside}"), image=app, reads=outside)) == "value"
