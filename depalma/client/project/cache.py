@@ -23,7 +23,7 @@ from depalma.model.software.environments import ClusterNeeds
 from depalma.model.software.projects import COMPILED_SUFFIXES, Environment
 from depalma.model.text import saved_text
 
-_FORMAT = 6  #: Raise it when the same files would be resolved differently, so that old entries are not used.
+_FORMAT = 7  #: Raise it when the same files would be resolved differently, so that old entries are not used.
 #: How the names of variables begin that can change a resolution.
 _VARIABLES = (
     "UV_",

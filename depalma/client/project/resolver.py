@@ -17,6 +17,7 @@ import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -62,6 +63,8 @@ from depalma.model.software.projects import FETCHED_LOCK, CondaPackage, FetchedS
 _INCLUDED_FILE = (
     r"(?m)^\s*(?P<option>-r|-c|-f|--requirement|--constraint|--find-links)[ \t=]*(?P<name>\S.*?)(?:\s+#.*|[ \t]*)$"
 )
+#: A line of requirements that has no name in front of its path or URL, or is editable.
+_UNNAMED = r"(?m)^[ \t]*(?:-e|--editable|[.~$]|[\w.+-]*[:/]|[\w.+-]+\.(?:whl|zip|tar\.gz)\b).*"
 _PINNED_LOCKS: dict[str, Callable[[Path, WatchedFiles], PinnedLock]] = {
     "poetry.lock": PoetryLock,
     "pdm.lock": PdmLock,
@@ -333,7 +336,7 @@ class Resolver:
 
     def _of_pyproject(self, file: Path) -> list[Package]:
         """Resolves a `pyproject.toml` or `setup.py` that has no lock, with its default groups and the extras that were
-        asked for.
+        asked for, and with the pins and indexes of a `requirements.txt` beside it.
         """
         self._check_other_tool(file)
         # `uv sync` reads nothing in `[tool.uv.pip]`. Its indexes stay, so that no private package is replaced.
@@ -342,12 +345,22 @@ class Resolver:
         groups, lines = self._default_groups()
         options = [f"--group=pyproject.toml:{name}" for name in groups]
         extras = self._take_extras()
-        if self._is_package or file.name == "setup.py":
-            return self._compile([f"-e .[{','.join(extras)}]" if extras else "-e .", *lines], *options)
         lists_packages = table_at(self._pyproject, "project").keys() & {"dependencies", "dynamic"}
-        if poetry.is_poetry_project(self._pyproject) and not (lists_packages or extras):
-            return self._compile(lines, *options)  # Given the file, uv would try to build the project to learn more.
-        return self._compile(lines, file.name, *options, *(f"--extra={extra}" for extra in extras))
+        if self._is_package or file.name == "setup.py":
+            lines = [f"-e .[{','.join(extras)}]" if extras else "-e .", *lines]
+        # Given a file of Poetry that lists nothing, uv would try to build the project to learn more.
+        elif lists_packages or extras or not poetry.is_poetry_project(self._pyproject):
+            options = [file.name, *options, *(f"--extra={extra}" for extra in extras)]
+
+        pins = file.with_name("requirements.txt")
+        if self._request.packages_from or not self.watched.watch(pins):  # A named file overrules pins, not indexes.
+            named = indexes.of_requirements(self.watched.text(pins), pins.parent, self.watched)
+            return self._compile([*named.as_lines(), *lines], *options)
+        try:
+            return self._compile(["-c requirements.txt", *lines], *options)
+        except PackageProblem as error:
+            advice = f"The pins of requirements.txt hold too. To do without them, give --project {file.name}"
+            raise PackageProblem(f"{error}\n{advice}") from None
 
     def _default_groups(self) -> tuple[list[str], list[str]]:
         """Returns the names in `[dependency-groups]` that the project's tool installs, and further requirements."""
@@ -650,14 +663,26 @@ class Resolver:
                 return ""
             if not self.watched.watch(file):
                 raise ProjectError(f"the requirements include {file}, which does not exist")
+            earlier = len(self._requirement_files)
             copy = self._plain_copy(self.watched.text(file), file.parent, (*including, file))
-            return f"{line['option']} {copy}"
+            constraints = self._requirement_files[earlier:] if line["option"] in ("-c", "--constraint") else []
+            return "\n".join([f"{line['option']} {copy}", *chain.from_iterable(map(_take_unnamed, constraints))])
 
         # The copy has the name of the original, because uv's messages mention that name.
         target = Path(tempfile.mkdtemp(dir=self._scratch), including[-1].name if including else "packages.txt")
         target.write_text(re.sub(_INCLUDED_FILE, include, text.replace("\xa0", " ")) + "\n", encoding="utf-8")
         self._requirement_files.append(target)
         return target
+
+
+def _take_unnamed(constraints: Path) -> list[str]:
+    """Removes the bare paths and URLs from the copy of a file of constraints, and returns them as requirements.
+
+    uv refuses them as constraints. If they were dropped, an index's package of the same name would take their place.
+    """
+    text = re.sub(r"\\\r?\n", "", constraints.read_text("utf-8"))
+    constraints.write_text(re.sub(_UNNAMED, "", text), encoding="utf-8")
+    return re.findall(_UNNAMED, text)
 
 
 def _with_extras_of_pip(setup: UvSetup, requirements: Iterable[str], run: Callable[[], list[Package]]) -> list[Package]:

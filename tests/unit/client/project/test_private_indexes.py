@@ -226,6 +226,38 @@ def test_several_indexes_of_another_tool_leave_only_addresses(lab):
     }
 
 
+# ---------------------------------------------------------------- requirements.txt beside pyproject.toml
+
+
+@pytest.mark.parametrize("files", [{"pyproject.toml": pyproject("lab", "pie")}, library("lab", "pie")], ids=len)
+def test_the_pins_of_requirements_hold_beside_a_pyproject_and_add_no_package(lab, files):
+    lab.has(files)
+    assert lab.gets() == {"apple": "2.0", "pie": "1.0"}
+    lab.has({"requirements.txt": "-r pins.txt\nwindow==1.0", "pins.txt": "apple[red]==1.0 \\\n  --hash=sha256:00"})
+    assert lab.gets() == {"apple": "1.0", "pie": "1.0"}
+
+
+@pytest.mark.parametrize("line", ["--index-url PRIVATE", "--extra-index-url PRIVATE"])
+def test_the_indexes_of_requirements_hold_beside_a_pyproject_even_if_that_is_named(lab, line):
+    lab.has({"pyproject.toml": pyproject("lab", "apple"), "requirements.txt": f"{line}\napple"})
+    assert lab.gets() == lab.gets(request_of("pyproject.toml")) == {"apple": "private"}
+
+
+@pytest.mark.parametrize("name", ["", "apple @ "])
+def test_an_address_in_requirements_holds_beside_a_pyproject(lab, name):
+    lab.has(library("lab", "pie") | {"requirements.txt": f"-e .\n{name}PRIVATE/apple/apple-1.0-py3-none-any.whl"})
+    assert lab.gets() == {"apple": "private", "pie": "1.0"}
+
+
+def test_a_pin_that_contradicts_the_pyproject_is_refused_with_a_way_past_it(lab):
+    lab.has({"pyproject.toml": pyproject("lab", "apple>=2"), "requirements.txt": "apple==1.0"})
+    with pytest.raises(ProjectError, match=r"(?s)apple==1\.0.*requirements\.txt.*--project pyproject\.toml"):
+        lab.gets()
+    assert lab.gets(request_of("pyproject.toml")) == {"apple": "2.0"}
+    uv(lab.root, "lock")
+    assert lab.gets() == {"apple": "2.0"}
+
+
 # ---------------------------------------------------------------- uv's other settings
 
 
