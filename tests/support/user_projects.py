@@ -6,6 +6,7 @@ import base64
 import json
 import os
 import shutil
+import ssl
 import subprocess
 import sys
 import threading
@@ -15,9 +16,12 @@ from contextlib import contextmanager
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 
 from depalma.common.files.package_files import run_tool, uv_program
+
+if TYPE_CHECKING:
+    import trustme
 
 PASSWORD = "open-sesame"
 PYTHON = f"3.{sys.version_info.minor}"
@@ -105,21 +109,34 @@ class _Private(_Public):
         return None
 
 
+class _Bucket(_Public):
+    def send_error(self, code: int, *_: object) -> None:
+        super().send_error(403)
+
+
 @contextmanager
-def package_index(directory: Path, *, private: bool = False) -> Iterator[str]:
-    """Serves a few packages, and yields the URL. A private index takes only `ann` with PASSWORD."""
+def package_index(
+    directory: Path, *, private: bool = False, bucket: bool = False, authority: trustme.CA | None = None
+) -> Iterator[str]:
+    """Serves a few packages, and yields the URL. With an `authority`, it speaks TLS.
+
+    A private index takes only `ann` with PASSWORD. A bucket answers 403 for what it lacks.
+    """
     for version in ("1.0", "2.0"):
         make_wheel(directory / "apple", "apple", version)
     make_wheel(directory / "pie", "pie", "1.0", "apple")
     make_wheel(directory / "window", "window", "1.0", tag="py3-none-win_amd64")
     make_sdist(directory / "dough", "dough")
-    with ThreadingHTTPServer(
-        ("127.0.0.1", 0), partial(_Private if private else _Public, directory=directory)
-    ) as server:
+    handler = _Private if private else _Bucket if bucket else _Public
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(handler, directory=directory)) as server:
+        if authority:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            authority.issue_cert("127.0.0.1").configure_cert(context)
+            server.socket = context.wrap_socket(server.socket, server_side=True)
         thread = threading.Thread(target=server.serve_forever, args=(0.05,))
         thread.start()
         try:
-            yield f"http://127.0.0.1:{server.server_port}"
+            yield f"{'https' if authority else 'http'}://127.0.0.1:{server.server_port}"
         finally:
             server.shutdown()
             thread.join()

@@ -8,6 +8,7 @@ The library finds the user's token, mirror and cache by itself.
 from __future__ import annotations
 
 import json
+import os
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -64,6 +65,12 @@ def _explain(error: Exception) -> str:
 
 def main() -> None:
     """Carries out the action that the arguments name."""
+    # These variables were changed only for uv: the authorities of pip must not vouch for the hub.
+    for name, value in json.loads(os.environ.pop("DEPALMA_OWN_VARIABLES", "{}")).items():
+        if value is None:
+            os.environ.pop(name, None)
+        else:
+            os.environ[name] = value
     action = {"describe": describe, "download": download}[sys.argv[1]]
     try:
         answer = action(*sys.argv[2:])

@@ -25,6 +25,7 @@ from depalma.client.api_call import ApiCall
 from depalma.client.output.progress_bar import TransferBar
 from depalma.client.project import indexes
 from depalma.client.project.cache import WatchedFiles
+from depalma.client.project.trust import trust_of, variables_for_uv
 from depalma.client.project.uv_files import machine_settings
 from depalma.client.routes import blobs, data_sets
 from depalma.client.transfers.trees import upload_packed
@@ -257,25 +258,31 @@ def download(repository: Repository, commit: str, names: Sequence[str] = (), *, 
     return Path(answer["directory"])
 
 
-def _index_variables() -> dict[str, str]:
-    """Returns the variables that give uv pip's index, unless the user has set up another one for uv."""
+def _index_variables(directory: Path) -> dict[str, str]:
+    """Returns the variables that give uv pip's settings of trust, and its index unless the user has set up another one
+    for uv. They may name a new file in `directory`.
+    """
     watched = WatchedFiles()
     of_uv = indexes.of_uv_variables().before(indexes.of_uv(machine_settings(watched)))
     index = "" if of_uv.replaces_pypi else indexes.pip_setting("index-url", watched)
-    return {"UV_DEFAULT_INDEX": index} if index else {}
+    variables = variables_for_uv(trust_of({}, indexes.Indexes(), watched), directory)
+    return variables | ({"UV_DEFAULT_INDEX": index} if index else {})
 
 
 def _run(action: str, repository: Repository, names: Sequence[str] = (), *, shows_progress: bool) -> dict[str, Any]:
     """Runs an action of program.py under uv, and returns its JSON answer. Errors: ConfigError."""
     in_environment = [uv_program(), "tool", "run", "--quiet", "--python", sys.executable, "--from", _REQUIREMENT]
-    done = subprocess.run(
-        [*in_environment, "python", "-I", str(_PROGRAM), action, *repository],
-        env={"HF_HUB_DISABLE_TELEMETRY": "1", **os.environ, **_index_variables()},
-        input=msgspec.json.encode(names),
-        stdout=subprocess.PIPE,
-        stderr=None if shows_progress else subprocess.PIPE,
-        check=False,
-    )
+    with tempfile.TemporaryDirectory() as temporary:
+        for_uv = _index_variables(Path(temporary))
+        own = msgspec.json.encode({name: os.environ.get(name) for name in for_uv}).decode()
+        done = subprocess.run(
+            [*in_environment, "python", "-I", str(_PROGRAM), action, *repository],
+            env={"HF_HUB_DISABLE_TELEMETRY": "1", **os.environ, **for_uv, "DEPALMA_OWN_VARIABLES": own},
+            input=msgspec.json.encode(names),
+            stdout=subprocess.PIPE,
+            stderr=None if shows_progress else subprocess.PIPE,
+            check=False,
+        )
     if done.returncode:
         said = (done.stderr or b"").decode(errors="replace").strip()[-1000:]
         raise ConfigError(f"uv cannot install or run huggingface_hub: {said or f'exit code {done.returncode}'}")

@@ -19,6 +19,7 @@ from msgspec import Struct
 from depalma.client.project.project_snapshot import ProjectSnapshot, files_of_package, git_references, tracked_files
 from depalma.client.project.request import ProjectError, ProjectRequest, parse_toml
 from depalma.common.files.durable import replace_file
+from depalma.common.files.outside_tls import Trust
 from depalma.model.software.environments import ClusterNeeds
 from depalma.model.software.projects import COMPILED_SUFFIXES, Environment
 from depalma.model.text import saved_text
@@ -99,6 +100,7 @@ class Resolution(Struct, kw_only=True):
     own_packages: list[OwnPackage]
     local_files: dict[str, str]  #: package files that no server has: paths by name
     private_urls: dict[str, str]  #: for URLs in the environment, the form with its credentials
+    trust: Trust  #: for downloads on this machine; hosts never get it
     platforms: list[str]  #: conda's names for the platforms that the cluster had
     warnings: list[str]
     built_sources: list[BuiltSource] = []

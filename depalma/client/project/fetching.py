@@ -7,6 +7,7 @@ import sys
 import time
 import tomllib
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -14,12 +15,14 @@ from msgspec.structs import replace
 from depalma.client.project.cache import CacheEntry, Delivery, Resolution, WatchedFiles, short_hash
 from depalma.client.project.conda import micromamba_program
 from depalma.client.project.credentials import Credentials, server_of, without_credentials, without_login
+from depalma.client.project.indexes import Indexes
 from depalma.client.project.local_packages import local_interpreter
 from depalma.client.project.lock import file_entries
 from depalma.client.project.request import ProjectError, ProjectRequest
 from depalma.client.project.uv_files import read_settings
 from depalma.client.project.uv_setup import UvSetup
 from depalma.common.files import package_downloads, package_files
+from depalma.common.files.http_downloads import Session
 from depalma.common.files.package_builds import build_wheel
 from depalma.common.files.package_files import PackageFile, PackageProblem, Target
 from depalma.model.software.environments import ClusterNeeds, EnvironmentCheck, Platform, PlatformNeeds
@@ -101,8 +104,10 @@ class Fetcher:
             self._tell(f"downloading the packages that the hosts cannot get themselves ({len(files)})")
         private = self._resolution.private_urls
         with_tokens = [file._replace(url=without_login(private.get(file.url, file.url))) for file in files]
+        trust = self._resolution.trust
+        new_session = partial(Session, authorities=trust.authorities, insecure_hosts=trust.insecure_hosts)
         try:
-            package_downloads.download(with_tokens, self._downloads, self._credentials.headers_for)
+            package_downloads.download(with_tokens, self._downloads, self._credentials.headers_for, new_session)
         except (PackageProblem, OSError) as error:
             cause = without_credentials(str(error))
             raise ProjectError(f"neither the hosts nor this machine can download a package: {cause}") from None
@@ -127,7 +132,8 @@ class Fetcher:
         if target.wheel_for(source, os.listdir(built)) is None:
             self._tell(f"building {source.package}, which has no wheel")
             try:
-                with UvSetup(read_settings(Path.cwd(), WatchedFiles()), WatchedFiles()).in_file() as variables:
+                named = Indexes(trusted=self._resolution.trust.insecure_hosts)
+                with UvSetup(read_settings(Path.cwd(), WatchedFiles()), WatchedFiles(), named).in_file() as variables:
                     here = replace(settings, variables=variables | settings.variables)
                     build_wheel(self._downloads / source.name, local_interpreter(python), built, here)
             except PackageProblem as problem:

@@ -27,11 +27,11 @@ if TYPE_CHECKING:
 
 #: The settings of uv that have no bearing on which version of an added package is installed, or how it is built.
 _HARMLESS = PLACES_OF_PACKAGES - {"torch-backend"} | frozenset(
-    """add-bounds allow-insecure-host attestations audit build-backend cache-dir cache-keys check-url compile-bytecode
+    """add-bounds attestations audit build-backend cache-dir cache-keys check-url compile-bytecode
     concurrent-builds concurrent-downloads concurrent-installs conflicts default-groups dependency-groups
-    dev-dependencies environments http-proxy https-proxy link-mode managed native-tls no-cache no-proxy offline package
+    dev-dependencies environments http-proxy https-proxy link-mode managed no-cache no-proxy offline package
     pip preview preview-features publish-url python-downloads python-install-mirror python-preference
-    required-environments required-version sources system-certs tls-ca-store trusted-publishing workspace
+    required-environments required-version sources trusted-publishing workspace
     annotation-style break-system-packages custom-compile-command emit-find-links emit-index-url generate-hashes
     no-annotate no-header output-file python python-version strict system universal""".split()  # noqa: SIM905
 )
@@ -69,8 +69,7 @@ def samples_of(request: ProjectRequest, script: Path | None = None) -> dict[str,
         from depalma.client.project.index_pages import IndexPages
     except ImportError as error:  # A task with another version of Python than its agent's gets fewer libraries.
         raise ConfigError(f"packages cannot be looked up on the project's indexes without {error.name}") from None
-    texts = [request.script_metadata or "", *named.own, *named.links]
-    pages = IndexPages(watched, texts)
+    pages = IndexPages(settings, named, watched, [request.script_metadata or ""])
     if (
         of_pip.extra
         and not any(map(is_pypi, of_pip.extra))

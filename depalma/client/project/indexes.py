@@ -24,8 +24,8 @@ from depalma.common.files.public_indexes import is_public, is_pypi, pypi_url
 _PYPI = ""
 #: A line of requirements that names a file or a place of packages. In `environment.yml` it is an item of a list.
 _OPTION = (
-    r"""(?m)^[ \t]*(?:- +["']?)?(-[rcif]|--(?:requirement|constraint|(?:extra-)?index-url|find-links|no-index))"""
-    r"""[ \t=]*(.*?)(?:\s+#.*|[ \t]*)$"""
+    r"""(?m)^[ \t]*(?:- +["']?)?(-[rcif]|--(?:requirement|constraint|(?:extra-)?index-url|find-links|no-index"""
+    r"""|trusted-host))[ \t=]*(.*?)(?:\s+#.*|[ \t]*)$"""
 )
 
 
@@ -40,6 +40,7 @@ class Indexes(NamedTuple):
     main: str = ""  #: in place of PyPI
     links: tuple[str, ...] = ()  #: pages or directories that list files
     no_index: bool = False  #: only `links` count
+    trusted: tuple[str, ...] = ()  #: the servers whose certificates are not checked
 
     @property
     def own(self) -> list[str]:
@@ -53,12 +54,19 @@ class Indexes(NamedTuple):
     def before(self, other: Indexes) -> Indexes:
         """Returns the indexes of both. These come first, and their main index wins."""
         extra, links = (*self.extra, *other.extra), (*self.links, *other.links)
-        return Indexes(extra, self.main or other.main, links, self.no_index or other.no_index)
+        trusted = (*self.trusted, *other.trusted)
+        return Indexes(extra, self.main or other.main, links, self.no_index or other.no_index, trusted)
 
     def as_lines(self) -> list[str]:
         """Returns the lines of a requirements file that say the same."""
         lines = [*(f"--extra-index-url {url}" for url in self.extra), *(f"--find-links {url}" for url in self.links)]
+        lines += [f"--trusted-host {host}" for host in self.trusted]
         return lines + ([f"--index-url {self.main}"] if self.main else []) + ["--no-index"] * self.no_index
+
+
+def trusted_hosts(setting: str) -> tuple[str, ...]:
+    """Returns the servers in pip's `trusted-host`. A URL or `*` names none for pip, but would do so for uv."""
+    return tuple(host for host in setting.split() if re.fullmatch(r"[\w.-]+(:[0-9]+)?", host))
 
 
 def _as_url(location: str, directory: Path) -> str:
@@ -79,6 +87,8 @@ def of_requirements(text: str, directory: Path, watched: WatchedFiles, including
                 found = found.before(of_requirements(watched.text(file), file.parent, watched, (*including, file)))
         elif option == "--no-index":
             found = found._replace(no_index=True)
+        elif option == "--trusted-host":
+            found = found.before(Indexes(trusted=trusted_hosts(value)))
         elif option in ("-i", "--index-url"):
             found = found._replace(main=_as_url(value, directory))
         elif option == "--extra-index-url":
@@ -160,6 +170,12 @@ def of_uv(settings: dict[str, Any]) -> Indexes:
         links = [*flat, *table.get("find-links", ())]
         found = found.before(_from_texts(extra, mains[0], links, bool(table.get("no-index"))))
     return found
+
+
+def statuses_for_missing(settings: dict[str, Any]) -> dict[str, list[int]]:
+    """Returns by URL the statuses with which an index says that it lacks a name, if settings of uv list any."""
+    listed = [one for one in _tables(settings.get("index")) if "url" in one and "ignore-error-codes" in one]
+    return {one["url"].rstrip("/"): one["ignore-error-codes"] for one in listed}
 
 
 def of_uv_variables() -> Indexes:

@@ -50,9 +50,11 @@ from depalma.client.project.request import (
     table_at,
 )
 from depalma.client.project.resolving_place import resolving_place
+from depalma.client.project.trust import trust_of
 from depalma.client.project.uv_files import PLACES_OF_PACKAGES, merged, read_settings
 from depalma.client.project.uv_setup import UvSetup, run_uv
 from depalma.client.project.workspace import members_of
+from depalma.common.files.outside_tls import Trust
 from depalma.common.files.package_files import PackageProblem, is_needed, run_tool, uv_program
 from depalma.common.files.public_indexes import is_pypi, is_pytorch_index
 from depalma.errors import ConfigError
@@ -97,6 +99,7 @@ class Resolver:
         self.warnings: list[str] = []
         self.fetched: FetchedSettings | None = None  #: set if the packages are those of a job whose code was fetched
         self._requirement_files: list[Path] = []  #: the copies for the next call of uv
+        self._trusted: list[str] = []  #: the servers of `--trusted-host` in the requirements that were used
         self._request = request
         self._added = list(request.packages)  #: the requirements of `--with` that are still to be resolved
         self._scratch = scratch
@@ -178,6 +181,10 @@ class Resolver:
         """Returns the logins of indexes in all files and options that were read so far."""
         texts = [*self._request.packages, self._request.script_metadata or "", *self.indexes]
         return Credentials(self.watched.fingerprints, texts)
+
+    def trust(self) -> Trust:
+        """Returns what is trusted by the settings and requirements that were used so far."""
+        return trust_of(self.uv_settings, Indexes(trusted=tuple(self._trusted)), self.watched)
 
     # ------------------------------------------------------------ finding
 
@@ -306,7 +313,8 @@ class Resolver:
         self._refuse_edits(file, fetched)
         self.fetched, self.conda, self.variables, self.is_locked = fetched, fetched.conda, fetched.variables, True
         self.python = self.python or fetched.python
-        self.watched.watch(file.with_name("requirements.txt"))  # It may have the login of an index.
+        requirements = self.watched.text(file.with_name("requirements.txt"))  # It may also have the login of an index.
+        self._trusted += indexes.of_requirements(requirements, file.parent, self.watched).trusted
         packages = read_lock(self.watched.text(file), file.parent, self.python, file)
         built = [one["name"] for one in packages if any("path" in entry for entry in file_entries(one))]
         if built:  # Edits of the files that list the packages are refused above, but these sources are not compared.
@@ -549,6 +557,7 @@ class Resolver:
         """Returns the setup of uv for the lines of a requirements file in the directory `base`."""
         named = indexes.of_requirements("\n".join(lines), base, self.watched)
         self.indexes += [*named.own, *named.links]
+        self._trusted += named.trusted
         return UvSetup(settings, self.watched, named)
 
     def _export(

@@ -82,6 +82,7 @@ def _resolve(request: ProjectRequest, entry: CacheEntry, resolver: Resolver) -> 
         platform: tuple(CondaPackage(private.take_from_url(one.url), one.sha256) for one in of_platform)
         for platform, of_platform in sorted(resolver.conda.items())
     }
+    trust = resolver.trust()
     added = ["added packages"] if request.packages else []
     return Resolution(
         watched=resolver.watched.fingerprints,
@@ -102,6 +103,7 @@ def _resolve(request: ProjectRequest, entry: CacheEntry, resolver: Resolver) -> 
         fetched_import_paths=resolver.fetched.import_paths if resolver.fetched else None,
         local_files=private.files,
         private_urls=private.urls,
+        trust=trust,
         platforms=[one.conda_name for one in resolver.platforms if one.libc != "musl"],
         warnings=resolver.warnings,
     )

@@ -9,10 +9,10 @@ from typing import Any
 from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.request import table_at
 
-#: The settings that say where packages come from.
+#: The settings that say where packages come from, and which of those servers are trusted.
 PLACES_OF_PACKAGES = frozenset({
     "index", "index-url", "extra-index-url", "find-links", "no-index", "index-strategy", "keyring-provider",
-    "proxy-index", "torch-backend",
+    "proxy-index", "torch-backend", "allow-insecure-host", "native-tls", "system-certs", "tls-ca-store",
 })  # fmt: skip
 #: The settings whose values may be paths, which are relative to the file.
 _LOCATIONS = ("url", "index-url", "extra-index-url", "find-links", "cache-dir")

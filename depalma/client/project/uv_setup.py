@@ -20,6 +20,7 @@ from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.index_pages import IndexPages
 from depalma.client.project.indexes import Indexes
 from depalma.client.project.request import ProjectError, table_at
+from depalma.client.project.trust import trust_of, variables_for_uv
 from depalma.client.project.uv_files import machine_settings, merged, read_settings
 from depalma.common.files.package_files import is_needed, run_tool, uv_program
 from depalma.common.files.public_indexes import is_public, is_pypi, is_pytorch_index, pypi_url
@@ -42,11 +43,14 @@ class UvSetup:
 
     def __init__(self, settings: dict[str, Any], watched: WatchedFiles, named: Indexes | None = None) -> None:
         self._settings, self._watched = settings, watched
-        self._named = _with_mirror_last(named or Indexes(), watched)
+        named = named or Indexes()
+        self._trust = trust_of(settings, named, watched)
+        self._named = _with_mirror_last(named, settings, watched)
         self._machine = machine_settings(watched)
         of_project = self._named.before(indexes.of_uv(settings))
         of_machine = indexes.of_uv_variables().before(indexes.of_uv(self._machine))
-        self._of_pip = _with_mirror_last(indexes.added_by_pip(of_project, of_machine, watched), watched)
+        of_pip = indexes.added_by_pip(of_project, of_machine, watched)._replace(trusted=named.trusted)
+        self._of_pip = _with_mirror_last(of_pip, settings, watched)
         self._all = of_machine.before(of_project).before(self._of_pip)
         #: Whether pip's extra indexes are searched. They often hold only old copies, which would hide newer releases.
         self.uses_extras_of_pip = any(map(is_pypi, self._of_pip.extra))
@@ -58,13 +62,14 @@ class UvSetup:
     def look_for(self, packages: Iterable[str]) -> bool:
         """Sets and returns `uses_extras_of_pip`, if such an index has a package of its own under one of these names."""
         if self.has_extras_of_pip and not self.uses_extras_of_pip:
-            pages = IndexPages(self._watched)
+            pages = IndexPages(self._settings, self._named, self._watched)
             self.uses_extras_of_pip = pages.has_own(self._of_pip.extra, packages, self._all.main or pypi_url())
         return self.uses_extras_of_pip
 
     def is_on_main_index(self, package: str, file: str, sha256: str) -> bool:
         """Returns whether the main index has this very file."""
-        return IndexPages(self._watched).has_file(self._all.main or pypi_url(), package, file, sha256)
+        pages = IndexPages(self._settings, self._named, self._watched)
+        return pages.has_file(self._all.main or pypi_url(), package, file, sha256)
 
     @property
     def asks_this_machines_gpu(self) -> bool:
@@ -103,6 +108,7 @@ class UvSetup:
         """Makes a directory a project from which `uv pip compile` takes its settings. Returns its variables."""
         table = self.table()
         variables: dict[str, str | None] = {"UV_NO_CONFIG": None, **self.variables()}
+        variables |= variables_for_uv(self._trust, directory)
         if os.environ.get("UV_CONFIG_FILE") or self._for_hosts(self._machine) != self._machine:
             table = merged(table, self._machine)  # uv gets the machine's settings only by this copy.
             variables |= {"UV_CONFIG_FILE": None, "UV_NO_SYSTEM_CONFIG": "1", "XDG_CONFIG_HOME": str(directory)}
@@ -127,19 +133,19 @@ class UvSetup:
         With `for_lock` no index is added, since uv would then take the lock for stale.
         """
         table = self._settings if for_lock else self.table()
-        if table == self._settings and _PIN not in {*table, *self._machine}:
-            yield {}
-            return
         with tempfile.TemporaryDirectory() as temporary:  # It is private, as the settings may have logins.
-            file = Path(temporary, "uv.toml")
-            table = merged(table, self._machine)
-            file.write_text(
-                tomli_w.dumps({key: table[key] for key in table.keys() - {_PIN, *_ONLY_OF_PROJECTS}}), "utf-8"
-            )
-            yield {"UV_CONFIG_FILE": str(file)}
+            variables = variables_for_uv(self._trust, Path(temporary))
+            if table != self._settings or _PIN in {*table, *self._machine}:
+                file = Path(temporary, "uv.toml")
+                table = merged(table, self._machine)
+                file.write_text(
+                    tomli_w.dumps({key: table[key] for key in table.keys() - {_PIN, *_ONLY_OF_PROJECTS}}), "utf-8"
+                )
+                variables["UV_CONFIG_FILE"] = str(file)
+            yield variables
 
 
-def _with_mirror_last(named: Indexes, watched: WatchedFiles) -> Indexes:
+def _with_mirror_last(named: Indexes, settings: dict[str, Any], watched: WatchedFiles) -> Indexes:
     """Swaps a private main index with an extra one that mirrors PyPI, which would be searched first.
 
     For pip their order means nothing, so people write either. Every mirror has pip itself. Errors: ConfigError.
@@ -147,7 +153,7 @@ def _with_mirror_last(named: Indexes, watched: WatchedFiles) -> Indexes:
 
     def is_mirror(url: str) -> bool:
         try:
-            return bool(IndexPages(watched, named.own).files(url, "pip"))
+            return bool(IndexPages(settings, named, watched).files(url, "pip"))
         except ProjectError:  # Some indexes refuse what they lack. If one cannot be read at all, uv says so.
             return False
 

@@ -9,9 +9,11 @@ import base64
 import ipaddress
 import math
 import random
+import re
 import ssl
 import threading
 import urllib.request
+import warnings
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import closing, suppress
 from functools import cache, cached_property
@@ -21,10 +23,17 @@ from typing import TypeAlias
 from urllib.parse import unquote_to_bytes, urljoin
 
 import urllib3
-from urllib3.exceptions import HTTPError, InvalidHeader, ProtocolError, ProxyError, ReadTimeoutError
+from urllib3.exceptions import (
+    HTTPError,
+    InsecureRequestWarning,
+    InvalidHeader,
+    ProtocolError,
+    ProxyError,
+    ReadTimeoutError,
+)
 from urllib3.util import Retry, Url, parse_url
 
-from depalma.common.files.outside_tls import outside_context
+from depalma.common.files.outside_tls import Trust, outside_context
 from depalma.errors import DepalmaError
 
 Headers = Mapping[str, str]
@@ -52,6 +61,10 @@ class RequestFailed(DepalmaError):
     """A request has not succeeded. The message is only the reason, and holds no login."""
 
 
+class CertificateRejected(RequestFailed):
+    """The certificate of a server or a proxy is not trusted."""
+
+
 class BadStatus(RequestFailed):
     """A server has answered, but not with success."""
 
@@ -76,6 +89,7 @@ class Session:
     """The requests of one thread. Their connections are reused, and close when the session is dropped.
 
     `authorities` are files with certificates that are trusted beside the system's.
+    `insecure_hosts` are as in `Trust`. They cover neither a proxy, nor another server to which they redirect.
     `proxies` are URLs by scheme, which replace those of `HTTPS_PROXY` and `HTTP_PROXY`.
     `patience_s` is for a caller that has another way to its goal: all retries end so long after the session's start,
     and a server that takes no connection gets none.
@@ -87,12 +101,13 @@ class Session:
         timeout_s: float = TIMEOUT_S,
         patience_s: float | None = None,
         authorities: Sequence[str] = (),
+        insecure_hosts: Sequence[str] = (),
         proxies: Mapping[str, str] | None = None,
     ) -> None:
         self._timeout_s = timeout_s
         self._deadline_s = math.inf if patience_s is None else monotonic() + patience_s
         self._connect_retries = _CONNECT_RETRIES if patience_s is None else 0
-        self._authorities = authorities
+        self._trust = Trust(tuple(authorities), tuple(insecure_hosts))
         self._proxies = urllib.request.getproxies() if proxies is None else proxies
         self._pools: dict[Origin, urllib3.PoolManager] = {}
         self._answering_servers: set[Origin] = set()
@@ -121,6 +136,8 @@ class Session:
             except (ValueError, OverflowError):  # The error itself might quote a login.
                 raise RequestFailed("the address or a header of the request is not valid") from None
             except HTTPError as error:
+                if isinstance(_root_cause(error), ssl.SSLCertVerificationError):
+                    raise CertificateRejected(_reason_of(error)) from None
                 if not (self._is_worth_retrying(error, location, retries) and self._pause(retries)):
                     raise RequestFailed(_reason_of(error)) from None
             else:
@@ -173,12 +190,7 @@ class Session:
         return response
 
     def _is_worth_retrying(self, error: HTTPError, url: str, retries: int) -> bool:
-        """Returns whether to retry after a network error.
-
-        A rejected certificate is never retried, and a server that has never been reached only a few times.
-        """
-        if isinstance(_root_cause(error), ssl.SSLCertVerificationError):
-            return False
+        """Returns whether to retry after a network error. A server that has never been reached gets only a few."""
         was_reached = isinstance(error, ProtocolError | ReadTimeoutError) or origin_of(url) in self._answering_servers
         return was_reached or retries < self._connect_retries
 
@@ -200,7 +212,10 @@ class Session:
         """Returns a connection pool for a URL's server, through the proxy of its scheme unless NO_PROXY exempts it."""
         if url.scheme not in ("http", "https"):
             raise RequestFailed("the address is neither an http nor an https URL")
-        context = self._tls if url.scheme == "https" else None
+        context = None
+        if url.scheme == "https":
+            host = url.host or ""
+            context = _insecure_tls_context(host) if self._trust.is_insecure(host, url.port) else self._tls
         setting = self._proxies.get(url.scheme)
         if not setting or is_exempt_from_proxy(url.url):
             return urllib3.PoolManager(ssl_context=context)
@@ -214,8 +229,8 @@ class Session:
     @cached_property
     def _tls(self) -> ssl.SSLContext:
         """The session's TLS context. Sessions without authorities of their own share one, which is slow to make."""
-        if self._authorities:
-            return _new_tls_context(self._authorities)
+        if self._trust.authorities:
+            return _new_tls_context(self._trust.authorities)
         with _TLS_LOCK:
             return _shared_tls_context()
 
@@ -261,6 +276,15 @@ def _new_tls_context(authorities: Sequence[str] = ()) -> ssl.SSLContext:
             context.load_verify_locations(path)
         except OSError as error:
             raise RequestFailed(f"the certificate {path} cannot be loaded: {error.strerror}") from None
+    return context
+
+
+def _insecure_tls_context(host: str) -> ssl.SSLContext:
+    """Returns a TLS context that checks no certificate. The user has asked for that, and is not warned of this host."""
+    warnings.filterwarnings("ignore", f".*'{re.escape(host)}'", InsecureRequestWarning)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     return context
 
 

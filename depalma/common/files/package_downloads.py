@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import tempfile
+import threading
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -15,7 +16,17 @@ from pathlib import Path
 from typing import BinaryIO
 from urllib.request import getproxies
 
-from depalma.common.files.http_downloads import BadStatus, Headers, Origin, RequestFailed, Response, Session, origin_of
+from depalma.common.files.http_downloads import (
+    BadStatus,
+    CertificateRejected,
+    Headers,
+    Origin,
+    RequestFailed,
+    Response,
+    Session,
+    origin_of,
+)
+from depalma.common.files.outside_tls import CERTIFICATE_ADVICE
 from depalma.common.files.package_files import PackageFile, PackageProblem, Unreachable
 
 #: Returns the headers with the login for a URL.
@@ -29,15 +40,24 @@ def _no_logins(url: str) -> Mapping[str, str]:
     return {}
 
 
-def download(files: Iterable[PackageFile], directory: Path, logins: Logins = _no_logins) -> None:
+def download(
+    files: Iterable[PackageFile],
+    directory: Path,
+    logins: Logins = _no_logins,
+    new_session: Callable[[], Session] = Session,
+) -> None:
     """Downloads those of the files that are not in the directory yet. Errors: PackageProblem, OSError."""
+    of_thread = threading.local()  # A session with authorities of its own is too slow to make for each file.
+
+    def start() -> None:
+        of_thread.session = new_session()
 
     def fetch(file: PackageFile) -> None:
         target = directory / file.name
         if not (target.exists() and has_right_hash(file, target)):
-            download_file(file, target, logins)
+            download_file(file, target, logins, of_thread.session)
 
-    with ThreadPoolExecutor(PARALLEL_DOWNLOADS) as threads:
+    with ThreadPoolExecutor(PARALLEL_DOWNLOADS, initializer=start) as threads:
         list(threads.map(fetch, files))
 
 
@@ -51,26 +71,26 @@ def _sha256(path: Path) -> str:
         return hashlib.file_digest(stream, "sha256").hexdigest()
 
 
-def download_file(file: PackageFile, target: Path, logins: Logins = _no_logins) -> None:
+def download_file(file: PackageFile, target: Path, logins: Logins = _no_logins, session: Session | None = None) -> None:
     """Downloads a file, which appears at `target` only whole and checked. Errors: PackageProblem, OSError."""
     if not file.url:
         raise PackageProblem(f"{file.name} has no URL, and has not come with the job")
     with tempfile.TemporaryDirectory(dir=target.parent, prefix=".download-") as temporary:
         partial = Path(temporary, file.name)
         with partial.open("wb") as stream:
-            _save(file, logins, stream)
+            _save(file, logins, session or Session(), stream)
         if not has_right_hash(file, partial):
             found = _sha256(partial)
             raise PackageProblem(f"{file.name} has the SHA-256 hash {found}, but the lock expects {file.sha256}")
         partial.rename(target)
 
 
-def _save(file: PackageFile, logins: Logins, stream: BinaryIO) -> None:
+def _save(file: PackageFile, logins: Logins, session: Session, stream: BinaryIO) -> None:
     """Downloads a package file into `stream`. After a broken connection, only a file with a hash is resumed.
 
     Errors: PackageProblem if the server lacks the file, and Unreachable if another machine may still get it.
     """
-    url, session = file.url, Session()
+    url = file.url
     if not url.startswith(("http://", "https://")):
         raise PackageProblem(f"{url} cannot be downloaded: it is neither an http nor an https URL")
 
@@ -98,7 +118,8 @@ def _save(file: PackageFile, logins: Logins, stream: BinaryIO) -> None:
     except RequestFailed as error:
         is_missing = isinstance(error, BadStatus) and error.status in (HTTPStatus.NOT_FOUND, HTTPStatus.GONE)
         problem = PackageProblem if is_missing else Unreachable
-        raise problem(f"{url} cannot be downloaded: {error}") from None
+        advice = f". {CERTIFICATE_ADVICE}" if isinstance(error, CertificateRejected) else ""
+        raise problem(f"{url} cannot be downloaded: {error}{advice}") from None
 
 
 def is_reachable(url: str, timeout_s: float, *, with_proxy_login: bool = True) -> bool:

@@ -20,6 +20,7 @@ from packaging import tags
 from packaging.markers import Marker
 from packaging.utils import canonicalize_name, parse_wheel_filename
 
+from depalma.common.files.outside_tls import CERTIFICATE_ADVICE
 from depalma.errors import DepalmaError
 from depalma.model.software.environments import Platform
 
@@ -223,6 +224,8 @@ def run_tool(
     )
     if done.returncode:
         lines = (done.stderr or done.stdout).strip().splitlines()[-_LAST_LINES:]
+        if "invalid peer certificate" in done.stderr:  # uv's hint names a flag, which users cannot pass to it.
+            lines = [*(line for line in lines if "--tls-ca-store" not in line), CERTIFICATE_ADVICE]
         raise PackageProblem("\n".join(lines) or f"{words[0]} has ended with code {done.returncode}")
     return done.stdout.strip()
 

@@ -12,12 +12,14 @@ from pathlib import Path
 
 import pytest
 import tomli_w
+import trustme
 
 from depalma.client.project.cache import Resolution, cache_entry
+from depalma.client.project.fetching import Fetcher
 from depalma.client.project.request import ProjectError, ProjectRequest, request_of
 from depalma.client.project.resolving import resolve
 from depalma.common.files.public_indexes import pypi_url
-from depalma.model.software.environments import Platform
+from depalma.model.software.environments import ClusterNeeds, Platform, PlatformNeeds
 from tests.support.user_projects import PASSWORD, library, make_wheel, package_index, pyproject, uv, uv_variables, write
 
 EXPLICIT = "[tool.uv]\nindex = [{name = 'lab', url = 'PRIVATE', explicit = true}]\nsources.apple.index = 'lab'\n"
@@ -34,7 +36,9 @@ def pip_settings(extra_indexes: str, links: str) -> str:
 
 
 class Lab:
-    """A project, and a machine whose mirror of PyPI is `public`. PRIVATE, PUBLIC and PYPI in texts stand for URLs."""
+    """A project, and a machine whose mirror of PyPI is `public`. PRIVATE, PUBLIC and PYPI in texts stand for URLs,
+    and SERVER for the host and port of PRIVATE.
+    """
 
     def __init__(self, top: Path, public: str, private: str, monkeypatch: pytest.MonkeyPatch) -> None:
         self.top, self.root, self.public, self.private, self._monkeypatch = (
@@ -48,6 +52,7 @@ class Lab:
     def has(self, settings: dict[str, str]) -> None:
         """Writes files of the project, and sets the variables, whose names are in capitals."""
         for name, text in settings.items():
+            text = text.replace("SERVER", self.private.partition("//")[2])
             text = text.replace("PRIVATE", self.private).replace("PUBLIC", self.public).replace("PYPI", pypi_url())
             if name.isupper():
                 self._monkeypatch.setenv(name, text)
@@ -65,6 +70,15 @@ class Lab:
         assert not resolution.warnings
         packages = tomllib.loads(resolution.environment.pylock).get("packages", ())
         return {one["name"]: "private" if f"{self.private}/" in str(one) else one["version"] for one in packages}
+
+    def brings(self, request: ProjectRequest | None = None) -> set[str]:
+        """Returns the files that this machine downloads for hosts that reach no server."""
+        request = request or request_of(".")
+        resolution = self.resolve(request)
+        with cache_entry(request) as entry:
+            fetcher = Fetcher(request, resolution, entry, print)
+            needs = PlatformNeeds("x86_64", "glibc 2.36", fetcher.question().urls, False)
+            return set(fetcher.fetch(ClusterNeeds((needs,))).files)
 
     def script(self, metadata: str) -> ProjectRequest:
         return ProjectRequest(packages_from=str(self.root / "fit.py"), script_metadata=metadata)
@@ -256,6 +270,95 @@ def test_a_pin_that_contradicts_the_pyproject_is_refused_with_a_way_past_it(lab)
     assert lab.gets(request_of("pyproject.toml")) == {"apple": "2.0"}
     uv(lab.root, "lock")
     assert lab.gets() == {"apple": "2.0"}
+
+
+# ---------------------------------------------------------------- trust
+
+
+@pytest.fixture
+def tls_lab(lab, monkeypatch):
+    """The private index has a certificate of the authority `../ca.pem`, and `apple 3.0`."""
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(lab.top / "ca.pem")
+    trustme.CA().cert_pem.write_to_path(lab.top / "other.pem")
+    for name in ("PIP_CERT", "SSL_CERT_FILE", "SSL_CERT_DIR"):
+        monkeypatch.delenv(name, raising=False)
+    lab.has({"UV_HTTP_RETRIES": "0"})
+    with package_index(lab.top / "tls", authority=authority) as lab.private:
+        make_wheel(lab.top / "tls/apple", "apple", "3.0")
+        yield lab
+
+
+APPLE = "apple-3.0-py3-none-any.whl"
+AS_MAIN = {"UV_DEFAULT_INDEX": "", "PIP_INDEX_URL": "PRIVATE"}
+AS_EXTRA = {"PIP_EXTRA_INDEX_URL": "PRIVATE"}
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        AS_MAIN | {"../pip.conf": "[global]\ncert = ../ca.pem"},
+        AS_EXTRA | {"PIP_CERT": "../ca.pem"},
+        AS_EXTRA | {"../pip.conf": "[global]\ntrusted-host =\n  [::1]:80\n  SERVER"},
+        AS_MAIN | {"PIP_TRUSTED_HOST": "127.0.0.1"},
+        AS_EXTRA | {"UV_INSECURE_HOST": "PRIVATE"},
+        AS_EXTRA | {"../config/uv/uv.toml": "allow-insecure-host = ['SERVER']"},
+        {"uv.toml": "allow-insecure-host = ['*']\nindex = [{url = 'PRIVATE'}]"},
+        {"requirements.txt": "-i PRIVATE\n--trusted-host SERVER"},
+    ],
+    ids=str,
+)
+def test_an_index_comes_with_its_settings_of_trust(tls_lab, settings):
+    tls_lab.has(settings)
+    for request in (request_of(None, ["apple"]), tls_lab.script("dependencies = ['apple']")):
+        assert tls_lab.brings(request) == {APPLE}
+
+
+def test_a_lock_is_checked_and_downloaded_with_the_trust_of_pip(tls_lab):
+    tls_lab.has({"pyproject.toml": pyproject("lab", "apple") + EXPLICIT})
+    uv(tls_lab.root, "lock", "--allow-insecure-host", "127.0.0.1")
+    tls_lab.has({"PIP_CERT": "../ca.pem"})
+    assert tls_lab.brings() == {APPLE}
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {},
+        {"PIP_CERT": "../other.pem"},
+        {"PIP_TRUSTED_HOST": "* PRIVATE localhost 127.0.0.1:1 127.0.0"},  # pip knows neither a star nor URLs.
+        {"UV_INSECURE_HOST": "http://SERVER 127.0.0.1:1"},
+    ],
+    ids=str,
+)
+def test_nothing_else_is_trusted_and_the_error_names_a_remedy(tls_lab, settings):
+    lock = f'[[packages]]\nname = "apple"\nversion = "3.0"\nwheels = [{{url = "PRIVATE/apple/{APPLE}", hashes = {{}}}}]'
+    by_download = {"pylock.toml": f'lock-version = "1.0"\ncreated-by = "hand"\n{lock}'}
+    by_uv = {"wanted.txt": "-i PRIVATE\napple"}
+    by_page = AS_EXTRA | {"wanted.txt": "apple"}
+    for files in (by_download, by_uv, by_page):
+        tls_lab.has(settings | files)
+        with pytest.raises(ProjectError, match=r"(?s)certificate.*SSL_CERT_FILE"):
+            tls_lab.brings(request_of([*files][-1]))
+
+
+def test_the_certificate_of_pip_does_not_replace_those_of_the_machine(tls_lab):
+    tls_lab.has(AS_MAIN | {"PIP_CERT": "../other.pem", "SSL_CERT_FILE": str(tls_lab.top / "ca.pem")})
+    assert tls_lab.brings(request_of(None, ["apple"])) == {APPLE}
+
+
+@pytest.mark.parametrize("file", ["pyproject.toml", "../config/uv/uv.toml"])
+@pytest.mark.parametrize("settings", [AS_EXTRA, {"requirements.txt": "--extra-index-url PRIVATE"}], ids=str)
+def test_the_refusal_after_a_403_names_a_way_past_it(lab, settings, file):
+    with package_index(lab.top / "bucket", bucket=True) as lab.private:
+        shutil.rmtree(lab.top / "bucket/pie")
+        make_wheel(lab.top / "bucket/apple", "apple", "3.0")
+        lab.has(settings)
+        with pytest.raises(ProjectError, match=r"(?s)403.*ignore-error-codes"):
+            lab.gets(request_of(None, ["pie"]))
+        table = "tool.uv.index" if file == "pyproject.toml" else "index"
+        lab.has({file: f"[[{table}]]\nurl = 'PRIVATE'\nignore-error-codes = [403]"})
+        assert lab.gets(request_of(None, ["pie"])) == {"apple": "private", "pie": "1.0"}
 
 
 # ---------------------------------------------------------------- uv's other settings
