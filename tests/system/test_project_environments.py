@@ -14,6 +14,7 @@ import pytest
 
 from depalma import Client, HostMismatch, JobFailed, JobHandle, LocalCluster
 from depalma.common.files.package_files import run_tool, uv_program
+from depalma.errors import ConfigError
 from tests.support.package_server import PackageServer, project_with, serving
 from tests.support.pythons import other_python
 
@@ -92,6 +93,22 @@ def test_an_installation_holds_nothing_and_its_files_are_fetched_once(
     assert job.wait(100).logs(0) == "0.0\n", "the project's package comes before the one that Depalma uses"
     assert {task.host for task in job.tasks()} == {"h1", "h2"}
     assert server.downloads == {"msgspec": 1, "source": 1}
+
+
+def test_an_installed_environment_needs_no_index(
+    cluster: LocalCluster, client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    command = ["python", "-c", "import lasting; print(lasting.VERSION)"]
+    with serving() as server:
+        project = project_with(tmp_path / "lab", server.wheel("lasting"))
+        assert output_of(client.command(command, project=project, on_host="h1")) == "1.0"
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))  # The client remembers nothing.
+    with cluster.client() as later:
+        for host in ("h1", "h2"):
+            assert output_of(later.command(command, project=project, on_host=host)) == "1.0"
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache of cleo"))
+    with user_of(cluster, "cleo") as other, pytest.raises(ConfigError, match="neither the hosts nor this machine"):
+        other.command(command, project=project)
 
 
 def test_a_build_runs_in_the_sandbox_and_fails_its_job_once(

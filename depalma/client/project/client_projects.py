@@ -305,7 +305,8 @@ def _with_project(prepared: PreparedJob, project: Project) -> PreparedJob:
             has = f"Python {project.python}" if project.python else "no Python"
             raise HostMismatch(
                 f"the project has {has}, but this program runs on Python {own}, whose code no other version can run. "
-                f'Start the program in the project, as with `uv run`, or pass python="{own}"'
+                f'Pass python="{own}", name the function as text, or start the program on the same Python as the '
+                "project, if that is 3.14 or later"
             )
     # `python` is cleared, or the scheduler would compare it with the agents' Python instead of the project's.
     spec = replace(spec, project=project, python="", **paths_from_top(project.directory, spec.outputs, spec.checkpoint))

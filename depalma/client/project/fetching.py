@@ -28,6 +28,9 @@ from depalma.common.files.package_files import PackageFile, PackageProblem, Targ
 from depalma.model.software.environments import ClusterNeeds, EnvironmentCheck, Platform, PlatformNeeds
 from depalma.model.software.projects import BuildSettings
 
+#: How long a server may be silent if the hosts can do without its files.
+_BRIEFLY_S = 5.0
+
 
 class Fetcher:
     """Fetches for one resolution, into its cache entry. `tell` takes lines for the user."""
@@ -60,7 +63,8 @@ class Fetcher:
         """Downloads the packages and the Python that the hosts cannot get themselves, and returns their paths.
 
         `needs` says for each platform which servers are out of reach. Downloads that no cluster needs any more are
-        removed. Errors: ProjectError.
+        removed. If a host has the environment, a failed download is no error. It is still tried, so that the job can
+        do without that host later. Errors: ProjectError.
         """
         self._downloads.mkdir(exist_ok=True)
         paths: list[Path] = []
@@ -76,7 +80,12 @@ class Fetcher:
                 continue
             closed = {server_of(url) for url in of_platform.unreachable}
             wanted = [one for one in files if one.url and (self._is_private(one.url) or server_of(one.url) in closed)]
-            paths += self._download(wanted, platform)
+            try:
+                paths += self._download(wanted, platform, is_patient=not of_platform.is_installed)
+            except ProjectError:
+                if not any(one.is_installed for one in platforms):
+                    raise
+                continue
             if of_platform.needs_python:
                 paths += self._python_for(platform)
         if len(unusable) == len(platforms):
@@ -96,9 +105,9 @@ class Fetcher:
             files += package_files.files_of(self._environment.pylock, self._resolution.python, platform)
         return files
 
-    def _download(self, files: list[PackageFile], platform: Platform) -> list[Path]:
+    def _download(self, files: list[PackageFile], platform: Platform, *, is_patient: bool) -> list[Path]:
         """Downloads package files into the cache, builds wheels for those that are source archives, and returns the
-        paths of both.
+        paths of both. Only if it `is_patient` does it try again after a failure. Errors: ProjectError.
         """
         if not all((self._downloads / file.name).exists() for file in files):
             self._tell(f"downloading the packages that the hosts cannot get themselves ({len(files)})")
@@ -106,6 +115,8 @@ class Fetcher:
         with_tokens = [file._replace(url=without_login(private.get(file.url, file.url))) for file in files]
         trust = self._resolution.trust
         new_session = partial(Session, authorities=trust.authorities, insecure_hosts=trust.insecure_hosts)
+        if not is_patient:
+            new_session = partial(new_session, timeout_s=_BRIEFLY_S, patience_s=0)
         try:
             package_downloads.download(with_tokens, self._downloads, self._credentials.headers_for, new_session)
         except (PackageProblem, OSError) as error:

@@ -26,6 +26,11 @@ from depalma.common.files.http_downloads import BadStatus, CertificateRejected, 
 from depalma.common.files.outside_tls import CERTIFICATE_ADVICE
 from depalma.model.software.images import package_name
 
+#: A 403 may hide a private package, so only the user can say that an index means "not here" by it.
+FORBIDDEN_ADVICE = (
+    "If the index answers 403 for every name that it lacks, give its `url` and `ignore-error-codes = [403]` in a table "
+    "[[tool.uv.index]] of the project, or [[index]] of your uv.toml"
+)
 _FILE_NAME = re.compile(r"(?P<package>[\w.-]+?)-(?P<version>[0-9][^-]*)(-.*\.whl|\.tar\.gz|\.zip)")
 
 
@@ -117,10 +122,7 @@ def _remedy(error: Exception) -> str:
         return CERTIFICATE_ADVICE
     for_login = "If it needs a login, put that into ~/.netrc."
     if isinstance(error, BadStatus) and error.status == HTTPStatus.FORBIDDEN:
-        return (
-            f"{for_login} If it answers so for every name that it lacks, give its URL and "
-            "`ignore-error-codes = [403]` in a table [[tool.uv.index]] of the project, or [[index]] of your uv.toml"
-        )
+        return f"{for_login} {FORBIDDEN_ADVICE}"
     return f"{for_login} If it is gone, remove it from your settings"
 
 

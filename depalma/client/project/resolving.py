@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from depalma.client.project.cache import CacheEntry, Resolution, WatchedFiles
 from depalma.client.project.credentials import public_url, without_credentials
+from depalma.client.project.index_pages import FORBIDDEN_ADVICE
 from depalma.client.project.local_packages import LocalPackages
 from depalma.client.project.lock import Package, file_entries, lock_text
 from depalma.client.project.request import INSTALLED, ProjectError, ProjectRequest
@@ -36,6 +37,7 @@ def resolve(request: ProjectRequest, entry: CacheEntry, platforms: Sequence[Plat
             return _resolve(request, entry, Resolver(request, scratch, platforms))
         except (PackageProblem, OSError) as error:
             words = re.sub(rf"[./]*{re.escape(str(scratch)[1:])}/(\w+/)?", "", without_credentials(str(error)))
+            words += f"\n{FORBIDDEN_ADVICE}" if "403 Forbidden" in words else ""
             words += _advice_for_fetched_code(Path(request.root)) if request.root else ""
             raise ProjectError(f"the packages of the project cannot be resolved:\n{words}") from None
 

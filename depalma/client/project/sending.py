@@ -240,7 +240,8 @@ class SentProject:
         from depalma.client.project.fetching import Fetcher
 
         fetcher = Fetcher(self._request, resolution, entry, self._cluster.tell)
-        needs: ClusterNeeds = self._cluster.run(_check(fetcher.question()))
+        question = replace(fetcher.question(), environment=self._upload_environment(resolution).digest)
+        needs: ClusterNeeds = self._cluster.run(_check(question))
         if known is not None and known.needs == needs:
             delivery = replace(known, checked_at=time.time())
         else:
@@ -248,6 +249,10 @@ class SentProject:
         resolution.deliveries[self._cluster.name] = delivery
         entry.save(resolution)
         return delivery
+
+    def _upload_environment(self, resolution: Resolution) -> Payload:
+        description: Payload = self._cluster.run(blobs.upload(msgspec.json.encode(resolution.environment)))
+        return description
 
     def _send_environment(self, resolution: Resolution, entry: CacheEntry) -> None:
         """Uploads the description of the environment and the package files that hosts cannot get, and enters them into
@@ -260,7 +265,7 @@ class SentProject:
         self.project = replace(
             self.project,
             wheels=self._upload("packages", entry.downloads, files) if files else None,
-            environment=self._cluster.run(blobs.upload(msgspec.json.encode(resolution.environment))),
+            environment=self._upload_environment(resolution),  # Long downloads may have outlasted an earlier upload.
             packages_from=_printable(resolution.packages_from),
             package_count=resolution.package_count,
             python=resolution.python,

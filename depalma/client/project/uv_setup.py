@@ -85,8 +85,11 @@ class UvSetup:
         extra = [url for url in of_pip.extra if self.uses_extras_of_pip and not is_pypi(url)]
         if of_pip.main and any(map(is_pypi, named.extra)):
             extra.append(of_pip.main)  # PyPI would come before it.
+        # These entries come before the machine's for the same URLs, and so have to repeat what those ignore.
+        ignored = indexes.statuses_for_missing(self._machine)
+        own = [{"url": url, "ignore-error-codes": ignored.get(url.rstrip("/"))} for url in named.own]
         added = {
-            "index": [{"url": url} for url in named.own],
+            "index": [{key: value for key, value in one.items() if value} for one in own],
             "extra-index-url": extra,
             "index-url": of_pip.main,
             "find-links": list(of_pip.links),

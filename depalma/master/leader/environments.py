@@ -24,7 +24,15 @@ from depalma.master.state.commands import AnyLogCommand, FailQueuedTasks, NoteEn
 from depalma.master.state.queue.ready_jobs import JobQueue
 from depalma.master.state.steps import Steps
 from depalma.model.protocols import agents as protocol
-from depalma.model.software.environments import EnvironmentCheck, Platform, PlatformNeeds, digest_of, is_image, user_of
+from depalma.model.software.environments import (
+    EnvironmentCheck,
+    Platform,
+    PlatformNeeds,
+    digest_of,
+    is_image,
+    project_key,
+    user_of,
+)
 from depalma.model.software.images import Image, ImageAnswer, layer_name, packages_layer_name
 
 log = logging.getLogger(__name__)
@@ -366,16 +374,16 @@ class EnvironmentService:
         failure = next((each for each in failures if each.is_throttled), failures[-1])
         return ImageAnswer(machines, problem=failure.problem, is_throttled=failure.is_throttled)
 
-    async def needs(self, check: EnvironmentCheck, *, for_sandbox: bool) -> tuple[PlatformNeeds, ...]:
-        """Returns, for each platform of the connected hosts, the downloads that those hosts cannot reach themselves."""
+    async def needs(self, check: EnvironmentCheck, user: str) -> tuple[PlatformNeeds, ...]:
+        """Returns, for each platform of the connected hosts, the downloads that those hosts cannot reach themselves.
+
+        `user` is empty for the shared token.
+        """
         await self._await_agents()
         by_platform: defaultdict[Platform, list[AgentSession]] = defaultdict(list)
         for session, agent in self._connected().items():
             by_platform[agent.told.platform].append(session)
-        asked = [
-            self._needs_of(platform, by_platform[platform], check, for_sandbox=for_sandbox)
-            for platform in sorted(by_platform)
-        ]
+        asked = [self._needs_of(platform, by_platform[platform], check, user) for platform in sorted(by_platform)]
         return tuple(await asyncio.gather(*asked))
 
     async def _await_agents(self) -> None:
@@ -390,12 +398,14 @@ class EnvironmentService:
             await asyncio.sleep(_PAUSE_S)
 
     async def _needs_of(
-        self, platform: Platform, sessions: list[AgentSession], check: EnvironmentCheck, *, for_sandbox: bool
+        self, platform: Platform, sessions: list[AgentSession], check: EnvironmentCheck, user: str
     ) -> PlatformNeeds:
-        """Returns the URLs that the hosts of one platform cannot reach, and whether they need a Python."""
+        """Returns the URLs that the hosts of one platform cannot reach, and what they have or lack."""
+        key = project_key(check.environment, user)
+        is_installed = any(key in self._agents[session].told.ready for session in sessions)
 
         def question(number: int) -> protocol.ToAgent:
-            return protocol.AskReach(number, check.urls, check.python, for_sandbox)
+            return protocol.AskReach(number, check.urls, check.python, bool(user))
 
         reachable: set[str] = set()
         lacks_python = False
@@ -408,7 +418,8 @@ class EnvironmentService:
                 break
         unreachable = tuple(url for url in check.urls if url not in reachable)
         is_offline = bool(check.urls) and not reachable
-        return PlatformNeeds(*platform, unreachable, needs_python=bool(check.python) and lacks_python and is_offline)
+        needs_python = bool(check.python) and lacks_python and is_offline
+        return PlatformNeeds(*platform, unreachable, needs_python, is_installed)
 
 
 def _error_of(key: str, failure: Failure) -> str:

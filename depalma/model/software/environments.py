@@ -35,6 +35,7 @@ class EnvironmentCheck(Struct, frozen=True, forbid_unknown_fields=True):
 
     urls: tuple[str, ...] = ()  #: of one package file for each server that the lock names
     python: str = ""  #: the version that the project needs, such as `3.12`
+    environment: str = ""  #: the digest of the project's environment
 
 
 class PlatformNeeds(Struct, frozen=True):
@@ -44,6 +45,7 @@ class PlatformNeeds(Struct, frozen=True):
     libc: str
     unreachable: tuple[str, ...]  #: those of the URLs that none of these hosts can download without credentials
     needs_python: bool  #: one of them lacks that Python, and they reach none of the servers
+    is_installed: bool = False  #: one of them has the environment for this user, and can pass its files on
 
 
 class ClusterNeeds(Struct, frozen=True):
@@ -61,7 +63,12 @@ def environment_key(spec: JobSpec, *, authenticated: bool) -> str:
         return image_key(spec.image, spec.user if authenticated else "")
     if spec.project is None or spec.project.environment is None:
         return ""
-    return f"{spec.user if authenticated else ''}@{spec.project.environment.digest}"
+    return project_key(spec.project.environment.digest, spec.user if authenticated else "")
+
+
+def project_key(digest: str, user: str) -> str:
+    """Returns the key of a project's environment with this digest."""
+    return f"{user}@{digest}"
 
 
 def image_key(image: Image, user: str) -> str:

@@ -19,11 +19,12 @@ _MAX_CHARACTERS = 4096
 
 
 async def check(api: Api, request: web.Request) -> web.StreamResponse:
-    """Asks hosts of each platform whether they reach some URLs, and have a version of Python."""
+    """Asks hosts of each platform whether they reach some URLs, have a version of Python, and have an environment."""
     asked: EnvironmentCheck = await api.parsed(request, _CHECK)
-    if len(asked.urls) > _MAX_URLS or any(len(text) > _MAX_CHARACTERS for text in (*asked.urls, asked.python)):
+    texts = (*asked.urls, asked.python, asked.environment)
+    if len(asked.urls) > _MAX_URLS or any(len(text) > _MAX_CHARACTERS for text in texts):
         raise Problem("bad_request", f"at most {_MAX_URLS} URLs of {_MAX_CHARACTERS} characters can be checked")
-    needs = await api.services.sessions.environments.needs(asked, for_sandbox=api.caller.proven)
+    needs = await api.services.sessions.environments.needs(asked, api.caller.name if api.caller.proven else "")
     return api.reply(request, ClusterNeeds(needs))
 
 
