@@ -91,6 +91,16 @@ def test_a_login_follows_a_redirect_only_on_its_own_server(fetch):
     assert (logins(at_index), logins(at_storage)) == (["ann:p@ss/:"] * 2, [""])
 
 
+def test_an_insecure_host_does_not_cover_the_server_to_which_it_redirects():
+    with (
+        answering(WHOLE, authority=trustme.CA()) as (storage, at_storage),
+        answering((307, {"Location": storage}, b""), authority=trustme.CA()) as (index, at_index),
+        pytest.raises(http_downloads.CertificateRejected),
+    ):
+        http_downloads.Session(insecure_hosts=[index]).request("GET", index, lambda _: {})
+    assert (len(at_index), len(at_storage)) == (1, 0)
+
+
 def test_two_indexes_on_one_server_have_their_own_logins(fetch):
     with answering(WHOLE) as (url, requests):
         indexes = [with_login(f"{url}/projects/{number}/simple", "token", number) for number in ("1", "12")]

@@ -8,17 +8,21 @@ import os
 import shutil
 import sys
 import tomllib
+import zipfile
 from pathlib import Path
 
 import pytest
 import tomli_w
 import trustme
 
+from depalma.client.hub.sending import describe
 from depalma.client.project.cache import Resolution, cache_entry
 from depalma.client.project.fetching import Fetcher
 from depalma.client.project.request import ProjectError, ProjectRequest, request_of
 from depalma.client.project.resolving import resolve
 from depalma.common.files.public_indexes import pypi_url
+from depalma.errors import ConfigError
+from depalma.model.data.hub import Repository
 from depalma.model.software.environments import ClusterNeeds, Platform, PlatformNeeds
 from tests.support.user_projects import PASSWORD, library, make_wheel, package_index, pyproject, uv, uv_variables, write
 
@@ -345,6 +349,19 @@ def test_nothing_else_is_trusted_and_the_error_names_a_remedy(tls_lab, settings)
 def test_the_certificate_of_pip_does_not_replace_those_of_the_machine(tls_lab):
     tls_lab.has(AS_MAIN | {"PIP_CERT": "../other.pem", "SSL_CERT_FILE": str(tls_lab.top / "ca.pem")})
     assert tls_lab.brings(request_of(None, ["apple"])) == {APPLE}
+
+
+def test_the_certificate_of_pip_holds_for_the_library_of_the_hub_but_not_for_the_hub(tls_lab):
+    module = (
+        "import os\nclass errors: GatedRepoError = RepositoryNotFoundError = RevisionNotFoundError = KeyError\n"
+        "def repo_info(*_, **__): raise OSError(f\"it trusts {os.environ.get('SSL_CERT_FILE')}\")"
+    )
+    with zipfile.ZipFile(make_wheel(tls_lab.top / "tls/huggingface-hub", "huggingface_hub", "1.0"), "a") as wheel:
+        wheel.writestr("huggingface_hub/__init__.py", module)
+        wheel.writestr("huggingface_hub/hf_api.py", "RepoFile = None")
+    tls_lab.has(AS_MAIN | {"PIP_CERT": "../ca.pem", "UV_TOOL_DIR": str(tls_lab.top / "tools")})
+    with pytest.raises(ConfigError, match="it trusts None"):
+        describe(Repository("model", "lab/tiny", "main"))
 
 
 @pytest.mark.parametrize("file", ["pyproject.toml", "../config/uv/uv.toml"])
