@@ -1354,6 +1354,7 @@ class PlatformNeedsJson(TypedDict, total=False):
     libc: str
     unreachable: list[str]
     needs_python: bool
+    is_installed: bool
 
 
 class ProcessViewJson(TypedDict, total=False):
