@@ -17,6 +17,7 @@ import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -49,9 +50,11 @@ from depalma.client.project.request import (
     table_at,
 )
 from depalma.client.project.resolving_place import resolving_place
+from depalma.client.project.trust import trust_of
 from depalma.client.project.uv_files import PLACES_OF_PACKAGES, merged, read_settings
 from depalma.client.project.uv_setup import UvSetup, run_uv
 from depalma.client.project.workspace import members_of
+from depalma.common.files.outside_tls import Trust
 from depalma.common.files.package_files import PackageProblem, is_needed, run_tool, uv_program
 from depalma.common.files.public_indexes import is_pypi, is_pytorch_index
 from depalma.errors import ConfigError
@@ -62,6 +65,8 @@ from depalma.model.software.projects import FETCHED_LOCK, CondaPackage, FetchedS
 _INCLUDED_FILE = (
     r"(?m)^\s*(?P<option>-r|-c|-f|--requirement|--constraint|--find-links)[ \t=]*(?P<name>\S.*?)(?:\s+#.*|[ \t]*)$"
 )
+#: A line of requirements that has no name in front of its path or URL, or is editable.
+_UNNAMED = r"(?m)^[ \t]*(?:-e|--editable|[.~$]|[\w.+-]*[:/]|[\w.+-]+\.(?:whl|zip|tar\.gz)\b).*"
 _PINNED_LOCKS: dict[str, Callable[[Path, WatchedFiles], PinnedLock]] = {
     "poetry.lock": PoetryLock,
     "pdm.lock": PdmLock,
@@ -94,6 +99,7 @@ class Resolver:
         self.warnings: list[str] = []
         self.fetched: FetchedSettings | None = None  #: set if the packages are those of a job whose code was fetched
         self._requirement_files: list[Path] = []  #: the copies for the next call of uv
+        self._trusted: list[str] = []  #: the servers of `--trusted-host` in the requirements that were used
         self._request = request
         self._added = list(request.packages)  #: the requirements of `--with` that are still to be resolved
         self._scratch = scratch
@@ -175,6 +181,10 @@ class Resolver:
         """Returns the logins of indexes in all files and options that were read so far."""
         texts = [*self._request.packages, self._request.script_metadata or "", *self.indexes]
         return Credentials(self.watched.fingerprints, texts)
+
+    def trust(self) -> Trust:
+        """Returns what is trusted by the settings and requirements that were used so far."""
+        return trust_of(self.uv_settings, Indexes(trusted=tuple(self._trusted)), self.watched)
 
     # ------------------------------------------------------------ finding
 
@@ -303,7 +313,8 @@ class Resolver:
         self._refuse_edits(file, fetched)
         self.fetched, self.conda, self.variables, self.is_locked = fetched, fetched.conda, fetched.variables, True
         self.python = self.python or fetched.python
-        self.watched.watch(file.with_name("requirements.txt"))  # It may have the login of an index.
+        requirements = self.watched.text(file.with_name("requirements.txt"))  # It may also have the login of an index.
+        self._trusted += indexes.of_requirements(requirements, file.parent, self.watched).trusted
         packages = read_lock(self.watched.text(file), file.parent, self.python, file)
         built = [one["name"] for one in packages if any("path" in entry for entry in file_entries(one))]
         if built:  # Edits of the files that list the packages are refused above, but these sources are not compared.
@@ -333,7 +344,7 @@ class Resolver:
 
     def _of_pyproject(self, file: Path) -> list[Package]:
         """Resolves a `pyproject.toml` or `setup.py` that has no lock, with its default groups and the extras that were
-        asked for.
+        asked for, and with the pins and indexes of a `requirements.txt` beside it.
         """
         self._check_other_tool(file)
         # `uv sync` reads nothing in `[tool.uv.pip]`. Its indexes stay, so that no private package is replaced.
@@ -342,12 +353,22 @@ class Resolver:
         groups, lines = self._default_groups()
         options = [f"--group=pyproject.toml:{name}" for name in groups]
         extras = self._take_extras()
-        if self._is_package or file.name == "setup.py":
-            return self._compile([f"-e .[{','.join(extras)}]" if extras else "-e .", *lines], *options)
         lists_packages = table_at(self._pyproject, "project").keys() & {"dependencies", "dynamic"}
-        if poetry.is_poetry_project(self._pyproject) and not (lists_packages or extras):
-            return self._compile(lines, *options)  # Given the file, uv would try to build the project to learn more.
-        return self._compile(lines, file.name, *options, *(f"--extra={extra}" for extra in extras))
+        if self._is_package or file.name == "setup.py":
+            lines = [f"-e .[{','.join(extras)}]" if extras else "-e .", *lines]
+        # Given a file of Poetry that lists nothing, uv would try to build the project to learn more.
+        elif lists_packages or extras or not poetry.is_poetry_project(self._pyproject):
+            options = [file.name, *options, *(f"--extra={extra}" for extra in extras)]
+
+        pins = file.with_name("requirements.txt")
+        if self._request.packages_from or not self.watched.watch(pins):  # A named file overrules pins, not indexes.
+            named = indexes.of_requirements(self.watched.text(pins), pins.parent, self.watched)
+            return self._compile([*named.as_lines(), *lines], *options)
+        try:
+            return self._compile(["-c requirements.txt", *lines], *options)
+        except PackageProblem as error:
+            advice = f"The pins of requirements.txt hold too. To do without them, give --project {file.name}"
+            raise PackageProblem(f"{error}\n{advice}") from None
 
     def _default_groups(self) -> tuple[list[str], list[str]]:
         """Returns the names in `[dependency-groups]` that the project's tool installs, and further requirements."""
@@ -536,6 +557,7 @@ class Resolver:
         """Returns the setup of uv for the lines of a requirements file in the directory `base`."""
         named = indexes.of_requirements("\n".join(lines), base, self.watched)
         self.indexes += [*named.own, *named.links]
+        self._trusted += named.trusted
         return UvSetup(settings, self.watched, named)
 
     def _export(
@@ -650,14 +672,26 @@ class Resolver:
                 return ""
             if not self.watched.watch(file):
                 raise ProjectError(f"the requirements include {file}, which does not exist")
+            earlier = len(self._requirement_files)
             copy = self._plain_copy(self.watched.text(file), file.parent, (*including, file))
-            return f"{line['option']} {copy}"
+            constraints = self._requirement_files[earlier:] if line["option"] in ("-c", "--constraint") else []
+            return "\n".join([f"{line['option']} {copy}", *chain.from_iterable(map(_take_unnamed, constraints))])
 
         # The copy has the name of the original, because uv's messages mention that name.
         target = Path(tempfile.mkdtemp(dir=self._scratch), including[-1].name if including else "packages.txt")
         target.write_text(re.sub(_INCLUDED_FILE, include, text.replace("\xa0", " ")) + "\n", encoding="utf-8")
         self._requirement_files.append(target)
         return target
+
+
+def _take_unnamed(constraints: Path) -> list[str]:
+    """Removes the bare paths and URLs from the copy of a file of constraints, and returns them as requirements.
+
+    uv refuses them as constraints. If they were dropped, an index's package of the same name would take their place.
+    """
+    text = re.sub(r"\\\r?\n", "", constraints.read_text("utf-8"))
+    constraints.write_text(re.sub(_UNNAMED, "", text), encoding="utf-8")
+    return re.findall(_UNNAMED, text)
 
 
 def _with_extras_of_pip(setup: UvSetup, requirements: Iterable[str], run: Callable[[], list[Package]]) -> list[Package]:
