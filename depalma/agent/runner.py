@@ -712,7 +712,7 @@ def _staging_paths(plan: LaunchPlan, attempt: LocalAttempt) -> tuple[str, str]:
 
 
 def stdin_of(spec: JobSpec, blob_path: Callable[[str], str]) -> bytes | str | None:
-    """Returns what the commands of a job read: the bytes, or the file with them; empty = nothing, None = an error."""
+    """Returns what the commands of a job read: the bytes, or the file with them; empty = nothing, None = not sent."""
     given = spec.stdin
     if given is None:
         return None if spec.unreadable_stdin else b""

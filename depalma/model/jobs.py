@@ -410,7 +410,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     #: modules that a worker imports before its first call, and so before it forks an isolated one
     preload: Annotated[tuple[str, ...], Option(kind="texts", label="Preloaded")] = ()
     calls_per_worker: int = 0  #: an executor's `max_tasks_per_child`; 0 = any number
-    unreadable_stdin: bool = False  #: without `stdin`, a read fails as under `nohup`, instead of finding nothing
+    unreadable_stdin: bool = False  #: without `stdin`, a task that reads its standard input fails
     is_array: bool = False  #: of the index 0 alone, which no other field tells from a job of one task
     readers: Annotated[tuple[str, ...], Option("--readers USER[,…]", "texts", "other", label="Readers",
         form="Nobody", changeable=True, copied=False, nested=False,

@@ -149,8 +149,10 @@ def test_directives_that_a_command_cannot_honour_are_refused(call):
         assert "--array" in call(line, code=2).stderr
 
 
-def test_input_that_run_does_not_send_cannot_be_read(ctl):
-    assert "-i sends it" in ctl("run", "wc", "-l", "/dev/stdin", stdin="b\na\n", code=1).stderr
+def test_a_task_fails_if_it_reads_input_that_run_does_not_send(ctl):
+    for line in ("wc -l /dev/stdin", "cut -f1 | wc -l", "while read -r x; do exit 9; done", "head -c1; true"):
+        assert "-i sends it" in ctl("run", "-q", line, stdin="b\na\n", code=1).stderr
+    assert "stdin" not in ctl("run", "test -t 0 || exit 3", stdin="b\na\n", code=3).stderr
     dropped = ctl("run", "-q", "wc", "-l", stdin="b\na\n", code=1)
     assert "-i sends it" in dropped.stderr
     assert ctl("run", "--like", "last").stdout == "0\n"

@@ -25,7 +25,7 @@ class SpawnRequest(NamedTuple):
     limits: tuple[Any, ...] = ()  #: `TaskLimits`, if it has any
     inputs: str = ""  #: a directory that becomes its scratch directory
     keep_scratch: str = ""  #: where its scratch directory goes at the end; empty = to the trash
-    stdin: bytes | str | None = b""  #: what it reads, or the file that it reads; None = reading fails
+    stdin: bytes | str | None = b""  #: what it reads, or the file that it reads; None = it fails if it reads
     has_descriptor: bool = False  #: a descriptor comes with the message, and becomes number 3 of the process
     user: str = ""  #: in whose sandbox it runs; empty = in none
     refusal: str = ""  #: it is not started, and ends with these words

@@ -23,7 +23,7 @@ from functools import partial
 from typing import Any
 
 from depalma.agent.monitor import messages as msg
-from depalma.agent.monitor import output_pipes, process_tree, sandbox, task_processes, task_signals
+from depalma.agent.monitor import output_pipes, process_tree, sandbox, task_processes, task_signals, unsent_stdin
 from depalma.agent.monitor.cgroups import ControlGroups, TaskGroup
 from depalma.agent.monitor.channel import MonitorChannel
 from depalma.agent.monitor.clock import boottime
@@ -649,11 +649,13 @@ class Monitor:
         image_problem, warning = self.slot_directories.leave_image(process), ""
         status = process.status or 0
         lost_output = self._finish_output(process)
+        lost_input = unsent_stdin.failure(process.unsent_stdin) if process.unsent_stdin >= 0 else None
         # The slot is cleared even if the process did not start, since the inputs may be there already.
         problem, output_problem = process.start_failure(), self.slot_directories.finish(process)
         self._free_resources(process)
         code = STUCK if process.stuck and os.WIFSIGNALED(status) else ""
-        cause = process.cause or lost_output or LimitExceeded(code, problem or output_problem or image_problem)
+        own_end = LimitExceeded(code, problem or output_problem or image_problem)
+        cause = process.cause or lost_output or (None if code else lost_input) or own_end
         error = "; ".join(filter(None, (cause.words, process.stuck)))
         began, ended = process.started_at, process.ended_at
         traces = process.wrote, process.usage, process.left_files, process.in_submit_dir, process.left_running
@@ -676,7 +678,10 @@ class Monitor:
         return LimitExceeded("bad_outputs", f"its output could not be written: {why}")
 
     def _free_resources(self, process: SpawnedProcess) -> None:
-        """Removes the control groups of a process that has ended or failed to start."""
+        """Removes the control groups, and closes the input, of a process that has ended or failed to start."""
+        if process.unsent_stdin >= 0:
+            os.close(process.unsent_stdin)
+            process.unsent_stdin = -1
         if process.leaf is not None:
             self.groups.discard(process.leaf)
         if process.limit_watch is not None:

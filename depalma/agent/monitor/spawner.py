@@ -31,6 +31,7 @@ from depalma.agent.monitor import (
     scratch_links,
     stray_files,
     submit_directory,
+    unsent_stdin,
 )
 from depalma.agent.monitor.cgroups import GROUPS, ControlGroups, TaskGroup
 from depalma.agent.monitor.fork_exec import RESET, ChildMessages, Program, append_to, closed, leave_spare, told
@@ -132,6 +133,7 @@ class SpawnedProcess:
         "started_at",
         "status",
         "stuck",
+        "unsent_stdin",
         "usage",
         "was_terminated",
         "wrote",
@@ -174,6 +176,7 @@ class SpawnedProcess:
         self.ended_alone = False  #: no other process of it was there when its main one ended
         self.awaited: list[TaskProcess] = []  #: those that handle its warning or its SIGTERM
         self.was_terminated = False  #: see `ProcessExit`
+        self.unsent_stdin = -1  #: the pipe that it has in place of its caller's stdin, if it has one
 
     def extend_lifeline(self, until_s: float) -> None:
         """Writes a new deadline into the pipe that keeps a sandbox alive. If that fails, the sandbox is made to end."""
@@ -460,7 +463,7 @@ class Spawner:
         opened: list[int] = []
         with told(), closed(opened):
             scratch = self.slots.scratch_of(slot, request.inputs) if slot >= 0 else ""
-            stdin = self._stdin(request.stdin, opened)
+            stdin = self._stdin(process, request.stdin, opened)
             streams = (stdin, *self._outputs(slot, *request.outputs), *((fd,) if fd >= 0 else ()))
             if request.report_file:
                 process.report_pipes.append(self.output.report_pipe(request.report_file))
@@ -596,14 +599,14 @@ class Spawner:
         )
         return watched(self.groups, str(process.key), limits, scratch, list(dict(named).items()))
 
-    def _stdin(self, given: bytes | str | None, opened: list[int]) -> int:
-        """Returns the descriptor of the standard input: of bytes, of a file, of nothing, or one that cannot be read."""
+    def _stdin(self, process: SpawnedProcess, given: bytes | str | None, opened: list[int]) -> int:
+        """Returns the descriptor of the standard input: of bytes, of a file, of nothing, or one that shows a read."""
         if given is None:
-            # `nohup` opens /dev/null for writing. But /dev/stdin would open that anew, and find it empty.
-            opened.append(socket.socket(socket.AF_UNIX).detach())
-        elif not given:
+            process.unsent_stdin = unsent_stdin.open_pipe()
+            return process.unsent_stdin
+        if not given:
             return self._null
-        elif isinstance(given, str):
+        if isinstance(given, str):
             opened.append(os.open(given, os.O_RDONLY | os.O_CLOEXEC))
         else:
             opened.append(fork_exec.memory_file(b"stdin"))

@@ -52,5 +52,5 @@ class Report(Struct, frozen=True, array_like=True, gc=False):
 #: `error_code` of a task: which of its limits ended it, or what of its files or peers could not be had.
 ERROR_CODES = (
     "memory_limit", "cpu_time_limit", "process_limit", "output_limit", "scratch_limit", "time_limit",
-    "bad_inputs", "bad_outputs", "unreachable", "gpu_memory_limit", "gpu_idle", "host_mismatch",
+    "bad_inputs", "bad_outputs", "unreachable", "gpu_memory_limit", "gpu_idle", "host_mismatch", "unsent_stdin",
 )  # fmt: skip

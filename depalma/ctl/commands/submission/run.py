@@ -42,7 +42,6 @@ _MAIN_OPTIONS = main_spec_options(
     "--data", "--input", "--output", "--checkpoint", "--port", "--after", "--like", "--detach"
 )
 del _MAIN_OPTIONS["--cpus"]  # The screen is full, and the first example shows this one.
-_INPUT_WITHHELD = "your stdin was not sent, so reading it fails in the job; -i sends it, </dev/null an empty one"
 
 #: A job that ends within this time needs no threads and no further connections.
 _AT_ONCE_S = 0.05
@@ -81,7 +80,9 @@ _SLICE_S = 1.0
     is_flag=True,
     help="Give the command a terminal on its host, print the job's id, and return. `attach` leads there.",
 )
-@click.option("-i", "--pass-stdin", "passes_stdin", is_flag=True, help="Send your stdin. Without -i, reading it fails.")
+@click.option(
+    "-i", "--pass-stdin", "passes_stdin", is_flag=True, help="Send your stdin. Otherwise a read fails the job."
+)
 @LIKE
 @click.argument("words", nargs=-1, metavar="-- CMD ARG… | SCRIPT ARG…", type=click.UNPROCESSED)
 @click.pass_context
@@ -198,9 +199,8 @@ def _asked(view: JobViewJson) -> AskedJson:
 def _follow(ctx: click.Context, job: int, spec: dict[str, Any], task: int = 0) -> None:
     """Shows a job's output and forwards its ports until it ends, and then exits with its code."""
     session: CliSession = ctx.obj
-    hint = _INPUT_WITHHELD if spec.get("unreadable_stdin") else ""
     with attending(session, job), forwarded_ports(session, job, spec):
-        code = attend(session, job, task, explains_members=True, hint=hint)
+        code = attend(session, job, task, explains_members=True)
     sys.exit(code)
 
 
@@ -217,12 +217,12 @@ def _announce_detached(session: CliSession, job: int, spec: dict[str, Any]) -> N
             session.narrate(f"to reach its ports: depalmactl forward {job}")
 
 
-def attend(session: CliSession, job: int, task: int = 0, *, explains_members: bool = False, hint: str = "") -> int:
+def attend(session: CliSession, job: int, task: int = 0, *, explains_members: bool = False) -> int:
     """Copies a task's output until the job is over, and returns the job's exit code.
 
     With a structured format, the output is collected and printed as part of one value at the end. With
-    `explains_members`, the failure of another task, whose output was not shown, is reported as by `wait`. The `hint` is
-    printed if the command has failed. Errors: Failure if the job has succeeded, but its output has a gap.
+    `explains_members`, the failure of another task, whose output was not shown, is reported as by `wait`.
+    Errors: Failure if the job has succeeded, but its output has a gap.
     """
     sinks = [unbuffered(sys.stdout), unbuffered(sys.stderr)]
     if session.structured:
@@ -241,11 +241,11 @@ def attend(session: CliSession, job: int, task: int = 0, *, explains_members: bo
         why = clean(f"{failure['cause']} (on {failure['host']})") if failure else cause(view)
         if failure and not failure["host"]:  # It never ran, so the installer's output has not been shown.
             why = "\n  ".join(map(clean, [failure["cause"], *(failure["stderr"] or "").splitlines()]))
-            click.echo(f"job {job} {view['state']}: {why}", err=True)  # It is an error, which -q does not silence.
+        # If the cluster has failed the task, the program has not said why. So -q does not silence that error.
+        if failure and (not failure["host"] or (failure["error_code"] and failure["state"] == "failed")):
+            click.echo(f"job {job} {view['state']}: {why}", err=True)
         else:
             session.narrate(f"job {job} {view['state']}: {why}")
-    if hint and failure and failure["host"] and failure["state"] == "failed":
-        click.echo(hint, err=True)  # It belongs to the error, which -q does not silence.
     if gaps:
         incomplete = failures.Failure(clean("; ".join(gaps)), code=INCOMPLETE)
         if view["state"] == "succeeded":
