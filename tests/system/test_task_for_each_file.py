@@ -263,7 +263,7 @@ def test_merging_takes_the_succeeded_tasks_and_refuses_a_collision(client: Clien
     job = client.command([*shell(line), "{}"], arguments=["a", "b", "c"], outputs=["out"]).wait(60)
     clash = client.command([*shell("echo $1 | tee $1 > out"), "{}"], arguments=["a", "b"], outputs=["*"]).wait(60)
 
-    done = ctl("result", str(job.id), "--merge", "--output", "merged")
+    done = ctl("result", str(job.id), "--merge", "--output", "merged", code=1)
     with pytest.raises(FileExistsError, match=re.escape(f"tasks {clash.id}.0 and {clash.id}.1 both have 'out'")):
         clash.outputs(tmp_path / "merged", merge=True, force=True)
 

@@ -267,20 +267,31 @@ class JobHandleMethods:
         `everything` adds the files that `outputs=` does not name, and `attempt` asks for those of an earlier attempt.
         Only `force` replaces files in `directory`. `merge` puts the files of all succeeded tasks there, and refuses
         different files of one name.
-        Errors: Rejected (no_outputs, log_unavailable), ArchiveError, FileExistsError.
+        Errors: Rejected (no_outputs, log_unavailable), ArchiveError, FileExistsError. If the job has ended and a task
+        that is asked for has not succeeded, Rejected (output_incomplete) follows after all else is saved. A task that
+        `index` or `attempt` names causes only a warning.
         """
         from depalma.client.transfers import result_files  # loads tarfile
 
         if merge:
             if index is not None or attempt is not None:
                 raise ValueError("merge: it takes all succeeded tasks, so give no index and no attempt")
-            merging = result_files.fetch_merged(self.id, directory, warnings.warn, everything=everything, force=force)
-            return (yield from merging)[0]
+            view = yield from job_routes.job(self.id)
+            merging = result_files.fetch_merged(view, directory, warnings.warn, everything=everything, force=force)
+            merged, _ = yield from merging
+            result_files.check_whole(view, merged)
+            return merged
+        stands_for_job = index is None and attempt is None
         if index is None:
             index, _ = yield from self._indices()
         return (
             yield from result_files.fetch(
-                f"{self.id}.{index}", directory, everything=everything, attempt=attempt, force=force
+                f"{self.id}.{index}",
+                directory,
+                everything=everything,
+                attempt=attempt,
+                force=force,
+                stands_for_job=stands_for_job,
             )
         )
 

@@ -32,6 +32,7 @@ from depalma.model import Payload
 from depalma.model.data.task_parts import Part, parts_of, place_of, slurm_index, task_directories
 from depalma.model.data.working_directory import FILES_REMOVED
 from depalma.model.submission.arrays import MAX_LISTED_INDICES
+from depalma.model.task_states import FINAL_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson, TaskViewJson
@@ -40,11 +41,17 @@ _NAMED_MISSING = 5
 
 
 def fetch(
-    task: str, directory: str | os.PathLike[str] | None, *, everything: bool, attempt: int | None, force: bool
+    task: str,
+    directory: str | os.PathLike[str] | None,
+    *,
+    everything: bool,
+    attempt: int | None,
+    force: bool,
+    stands_for_job: bool,
 ) -> ApiCall[Path]:
     """Saves a task's files in a directory, by default a temporary one, and returns that directory.
 
-    Errors: those of `save`; Rejected (no_outputs).
+    Errors: those of `save`; Rejected (no_outputs); those of `check_whole` if a task that `stands_for_job` is a hole.
     """
     view = yield from job_routes.task(task)
     target = Path(tempfile.mkdtemp(prefix="depalma-outputs-") if directory is None else directory)
@@ -63,11 +70,35 @@ def fetch(
             target.rmdir()
         yield from job_reports.check_reader(view["job"])
         raise Rejected(f"task {task} has no output files ({view['state']})", code="no_outputs")
+    if stands_for_job and view["state"] not in ("succeeded", "pruned"):
+        check_whole(job or (yield from job_routes.job(view["job"])), target)
     return target
 
 
+def check_whole(job: JobViewJson, directory: Path) -> None:
+    """Errors: FilesMissing if a job, whose files are in `directory`, has ended with holes."""
+    if job["state"] in FINAL_STATES and (holes := _holes_in(job)):
+        raise FilesMissing(
+            f"{holes}, so the files in {directory} are not its whole result; see: depalmactl show {job['id']}",
+            code="output_incomplete",
+        )
+
+
+def _holes_in(job: JobViewJson) -> str:
+    """Says how many tasks have not succeeded; empty if there are none. Pruned ones were meant to give no result."""
+    tasks = job["tasks"]
+    holes = tasks["total"] - tasks["succeeded"] - tasks["pruned"]
+    if not holes:
+        return ""
+    if tasks["total"] == 1:
+        return f"job {job['id']} has not succeeded"
+    return (
+        f"{holes:,} of the {tasks['total']:,} tasks of job {job['id']} {'has' if holes == 1 else 'have'} not succeeded"
+    )
+
+
 def fetch_merged(
-    job: int,
+    view: JobViewJson,
     directory: str | os.PathLike[str] | None,
     warn: Warn,
     *,
@@ -78,22 +109,21 @@ def fetch_merged(
     """Saves the files of a job's succeeded tasks in one directory: all of them or none. Returns it, and these tasks.
 
     Equal files of one name count as one. Errors: FileExistsError if two tasks have different ones, even with `force`;
-    those of `save`; Rejected (no_outputs).
+    those of `save`; Rejected (no_outputs). Call `check_whole` next.
     """
-    view = yield from job_routes.job(job)
+    job = view["id"]
     target = Path(tempfile.mkdtemp(prefix="depalma-outputs-") if directory is None else directory).resolve()
     workplace = merging.hidden_place_for(target, f"merged-{job}")
     merged, of_task = workplace / "all", workplace / "next"
     owners: dict[str, str] = {}  #: the first task with each name
     saved: list[str] = []
-    succeeded = 0
     shutil.rmtree(workplace, ignore_errors=True)  # A download that was killed may have left it.
     try:
         merged.mkdir(parents=True)
         after: int | None = -1
         while after is not None:
             page = yield from job_routes.task_page(job, {"state": "succeeded", "after": after})
-            after, succeeded = job_routes.next_after(page), succeeded + len(page["tasks"])
+            after = job_routes.next_after(page)
             for task in page["tasks"]:
                 saving = save(
                     task, of_task, warn, job=view, everything=everything, attempt=None, force=False, progress=progress
@@ -107,8 +137,8 @@ def fetch_merged(
         _move_to_user(merged, target, force=force)
     finally:
         shutil.rmtree(workplace, ignore_errors=True)
-    if others := view["tasks"]["total"] - succeeded:
-        warn(f"{others:,} of the {view['tasks']['total']:,} tasks of job {job} have not succeeded, and are left out")
+    if view["state"] not in FINAL_STATES and (holes := _holes_in(view)):
+        warn(f"{holes} so far; only the files of the others are merged")
     return target, saved
 
 
@@ -170,7 +200,7 @@ def helping_ranks(members: Sequence[tuple[TaskViewJson, Path]]) -> set[str]:
 
 
 class FilesMissing(Rejected):
-    """The files of a task were saved, but some are known to be missing."""
+    """The files of a task or a job were saved, but some are known to be missing."""
 
 
 def save(

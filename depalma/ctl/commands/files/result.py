@@ -78,7 +78,8 @@ def result(
 
     --output saves the files that the job was asked to keep, or else the checkpoint and the files that its tasks left:
     those of one task in DIR, those of an array in DIR/INDEX, and those of a task for each file in DIR/FILE. A running
-    task gives its files as they are now. Only --force replaces files.
+    task gives its files as they are now. Only --force replaces files. If the job has ended and some of its tasks have
+    not succeeded, the files are saved, and the exit code is 1.
 
     Without it, the value of each task is printed on a line: its repr, or with -o json as JSON if it can be.
 
@@ -149,7 +150,7 @@ def _get_files(
     If the host of one of several tasks is out of reach or lacks files, the rest is still saved. The process then exits
     with 1, unless that task is a rank which has left the outputs to another one.
 
-    Errors: Failure if there are no files, or if they cannot be unpacked.
+    Errors: Failure if there are no files, or if they cannot be unpacked; Rejected if a whole job has holes.
     """
     from depalma.client.transfers import result_files
     from depalma.errors import ArchiveError
@@ -212,27 +213,30 @@ def _get_files(
             why = "it is running, and has written none into a scratch directory so far"
         raise failures.Failure(f"{where} has no output files: {why}; see: depalmactl show {job}", code="no_outputs")
     _print_saved(session, rows, directory)
+    if index is None and attempt is None:
+        result_files.check_whole(view, directory)
     if not is_complete:
         sys.exit(failures.FAILED)
 
 
 def _merge_files(session: CliSession, job: int, directory: Path, *, everything: bool, force: bool) -> None:
     """Downloads the files of a job's succeeded tasks into `directory` itself. Errors: Failure, Rejected."""
-    from depalma.client.transfers.result_files import fetch_merged
+    from depalma.client.transfers.result_files import check_whole, fetch_merged
     from depalma.errors import ArchiveError
 
     def warn(text: str) -> None:
         session.warn(clean(text))
 
-    _job_with_files(session, job)
+    view = _job_with_files(session, job)
     progress = False if session.quiet else None
     try:
         _, tasks = session.run(
-            fetch_merged(job, directory, warn, everything=everything, force=force, progress=progress)
+            fetch_merged(view, directory, warn, everything=everything, force=force, progress=progress)
         )
     except (ArchiveError, OSError) as error:
         raise failures.Failure(str(error), code="not_unpacked") from error
     _print_saved(session, [{"task": task, "folder": str(directory)} for task in tasks], directory)
+    check_whole(view, directory)
 
 
 def _job_with_files(session: CliSession, job: int) -> JobViewJson:
