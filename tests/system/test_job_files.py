@@ -175,6 +175,21 @@ def test_one_task_feeds_the_next_step_while_others_fail_or_run(client: Client, c
     assert way_on in ctl("submit", "--input=job:lr0.1", "true").stderr
 
 
+def test_an_ended_job_with_holes_is_saved_and_fails_the_fetch(client: Client, ctl: Call, tmp_path: Path) -> None:
+    line = "touch part-$DEPALMA_TASK_INDEX; [ $DEPALMA_TASK_INDEX = 1 ]"
+    job = client.command(["sh", "-c", line], array=2, outputs=["part-*"]).wait(60)
+
+    for words, saved in ((["--merge"], "part-1"), ([], "1/part-1")):
+        assert "1 of the 2 tasks" in ctl("result", str(job.id), *words, "--output", "got", code=1).stderr
+        assert (tmp_path / "got" / saved).exists()
+    with rejected("output_incomplete"):
+        job.outputs(tmp_path / "merged", merge=True)
+    with rejected("output_incomplete"), pytest.warns(UserWarning, match="has not succeeded"):
+        job.outputs(tmp_path / "first")
+    assert [path.name for name in ("merged", "first") for path in (tmp_path / name).iterdir()] == ["part-1", "part-0"]
+    assert "has not succeeded" in ctl("result", f"{job.id}.0", "--output", "named").stderr
+
+
 def test_a_stated_condition_holds_beside_an_input(client: Client) -> None:
     line = "echo $DEPALMA_ATTEMPT | tee log >part; [ $DEPALMA_TASK_INDEX$DEPALMA_ATTEMPT != 21 ]"
     first = client.command(["sh", "-c", line], array="1,2,4", outputs=["part"], on_host="h1")
@@ -450,6 +465,21 @@ def test_the_steps_of_a_project_find_their_data_and_each_other(client: Client, c
     assert train.stdout == "new"
     assert "left out: cache/, data/raw/a.csv. To send" in prepare.stderr
     assert "left out" not in train.stderr
+
+
+def test_an_output_directory_replaces_that_of_the_project(client: Client, ctl: Call, tmp_path: Path) -> None:
+    old = ("shards/old", "shards/deep/old", "unwritten/old", "logs/kept", "parts/1/shards/old")
+    write(tmp_path, {".gitignore": "cache", **dict.fromkeys(old, "old")})
+    step, listing = ("run", "-q", "--project", ".", "--python", sys.executable), "find shards unwritten logs -type f"
+    outputs = ("--output", "shards", "--output", "unwritten", "--output", "logs/*.txt")
+
+    writer = ctl(*step, *outputs, f"touch shards/new; {listing}")
+    reader = ctl(*step, "--input", "job:last", listing)
+    array = finished(client, "mkdir shards; touch shards/new", array=2, outputs=["shards"])
+    of_array = ctl(*step, "--input", f"job:{array}=parts", "echo parts/*/shards/* shards/old*")
+
+    assert writer.stdout.split() == reader.stdout.split() == ["shards/new", "logs/kept"]
+    assert of_array.stdout.split() == ["parts/0/shards/new", "parts/1/shards/new", "shards/old"]
 
 
 @pytest.mark.parametrize(("module", "cause"), [("lab.two", "member of the workspace"), ("lab.local", "leaves out")])

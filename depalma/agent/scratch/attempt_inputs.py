@@ -24,7 +24,7 @@ from depalma.agent.scratch.feature import read_argument
 from depalma.agent.scratch.fetch_faults import fault_of
 from depalma.agent.scratch.left_file_fetcher import LeftFileFetcher
 from depalma.agent.scratch.needs import StagedFilesNeed
-from depalma.agent.scratch.scratch_layout import InputFiles
+from depalma.agent.scratch.scratch_layout import InputFiles, replaced_directories
 from depalma.agent.scratch.staging import StagingDirectory
 from depalma.common.blob_files.pulling import Holder
 from depalma.common.blob_files.shared_tasks import SharedTasks
@@ -117,9 +117,11 @@ class AttemptInputs:
     async def _stage(self, attempt: ev.LocalAttempt) -> None:
         """Fetches all files that an attempt starts with, and lays out its scratch directory."""
         spec, template = attempt.job.spec, attempt.job.template
+        job_outputs = (*template.job_outputs, *attempt.argument.job_outputs)
         files = InputFiles(
             source=await self._snapshot_of(attempt),
             start_in=start_of(spec),
+            replaced=replaced_directories(spec, job_outputs) if spec.project else set(),
             checkpoint=spec.checkpoint,
             seeding_jobs=_seeding_jobs(spec),
         )
@@ -131,7 +133,7 @@ class AttemptInputs:
                 pins.enter_context(self._blobs.cache.pinned(digest))
                 return await self._blobs.have(digest, FETCH_FOR_S)
 
-            for output in (*template.job_outputs, *attempt.argument.job_outputs):
+            for output in job_outputs:
                 with _errors_about(f"the output files of job {output.source}", output.digest):
                     if output.problem:
                         raise ArchiveError(output.problem)

@@ -1,7 +1,7 @@
 """Puts together the files that an attempt starts with.
 
-The project is the base, and two other different files of one name fail the task. All of this blocks, and is to be
-called in a thread.
+The project is the base, except for the contents of directories that are outputs, and two other different files of one
+name fail the task. All of this blocks, and is to be called in a thread.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import contextlib
 import os
 import posixpath
 import shlex
+from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -17,12 +18,14 @@ from msgspec import Struct
 
 from depalma.agent.directory.agent_directory import remove_recursively
 from depalma.agent.hub import cache as hub_cache
-from depalma.common.files import links, merging, task_files, walker
+from depalma.common.files import links, merging, names, task_files, walker
 from depalma.common.files.writer import copy_project
 from depalma.errors import ArchiveError
-from depalma.model.data.path_claims import OWN_DIRECTORY, below, paths_down_to
+from depalma.model import JobSpec
+from depalma.model.data.path_claims import OWN_DIRECTORY, below, paths_down_to, replaced_paths, start_of
 from depalma.model.data.task_parts import Part
 from depalma.model.protocols.agents import JobOutput
+from depalma.model.text.names import normalised
 
 
 class _Source(NamedTuple):
@@ -41,6 +44,7 @@ class InputFiles(Struct, kw_only=True):
 
     source: Path | None = None  #: a project's snapshot, which is copied
     start_in: str = "."  #: the directory of the snapshot in which the task starts
+    replaced: set[str] = set()  #: directories of the snapshot that are copied without their contents
     inputs: Path | None = None  #: an archive
     own: Path | None = None  #: a directory with the files that the task's argument names, which is moved
     job_outputs: list[tuple[JobOutput, Path]] = []  #: each with its archive
@@ -66,7 +70,7 @@ class ScratchLayout:
         """Errors: ArchiveError, OSError."""
         files = self._files
         if files.source is not None:
-            copy_project(str(files.source), walker.walk(str(files.source)), str(self._top))
+            self._add_project(str(files.source))
         self._add_inputs()
         if files.own is not None:
             (self._spare / files.start_in).parent.mkdir(parents=True, exist_ok=True)
@@ -85,6 +89,13 @@ class ScratchLayout:
             self._merge(_Source(f"data set {name}", f"--data {name}=NAME"))
         if files.checkpoint:
             self._add_checkpoint_directory()
+
+    def _add_project(self, snapshot: str) -> None:
+        """Copies the snapshot without the results of earlier runs, which would mix with the new ones."""
+        entries = walker.walk(snapshot)
+        if replaced := set(map(normalised, self._files.replaced)):
+            entries = (found for found in entries if replaced.isdisjoint(names.parents_of(normalised(found.name))))
+        copy_project(snapshot, entries, str(self._top))
 
     def _add_inputs(self) -> None:
         """Unpacks the job's input files where the task starts. Depalma's own directory among them moves to the top."""
@@ -155,6 +166,15 @@ class ScratchLayout:
     def _shown(self, name: str) -> str:
         """Returns a path as the user writes it, from the directory in which the task starts."""
         return posixpath.relpath(f"/{name}", f"/{self._files.start_in}")
+
+
+def replaced_directories(spec: JobSpec, job_outputs: Iterable[JobOutput]) -> set[str]:
+    """Returns the paths at which a task's own outputs, or those of other jobs, replace directories of the project."""
+    paths = set(replaced_paths(spec))
+    for output in job_outputs:
+        start = "." if output.at_top else start_of(spec)
+        paths.update(below(start, f"{top}/{path}") for top in output.task_directories for path in output.replaces)
+    return paths
 
 
 def restore_links(former: Path, restored: Path, *, is_own: bool) -> None:

@@ -19,6 +19,7 @@ from depalma.master.state.queue.awaited_ends import end_of
 from depalma.master.state.queue.gangs import checkpoint_owner
 from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.data.each_file import files_name
+from depalma.model.data.path_claims import replaced_paths
 from depalma.model.data.task_parts import Part, is_array, parts_of, place_of, task_directories
 from depalma.model.protocols.agents import JobOutput
 from depalma.model.protocols.blobs import LeftBy
@@ -46,6 +47,7 @@ class JobFiles(Struct):
     hosts: set[str] = set()  #: where the tasks ran
     #: The hosts that have more than empty directories and caches. Nothing fails for the lack of what the others have.
     needed_hosts: set[str] = set()
+    directories: list[str] = []  #: of all ended tasks, also of those without files
 
     def __bool__(self) -> bool:
         return bool(self.stored or self.needed_hosts)
@@ -140,6 +142,7 @@ def _add_task(files: JobFiles, job: Job, index: int, directory: str, *, everythi
     if outcome is None:
         return
     files.hosts.add(outcome.host)
+    files.directories.append(directory)
     checkpoint = _newest_checkpoint(job, index)
     archives = {Part.CHECKPOINT: checkpoint, Part.OUTPUTS: outcome.outputs}
     for part in parts_of(
@@ -244,13 +247,21 @@ def _taken_from(source: Job, dependency: Dependency, names: Names | None, *, onl
             "names no files with --output, and only such files pass to a job with --reuse" if only_stored else NO_FILES
         )
         yield replace(taken, problem=f"that {'job' if task is None else 'task'} {lack}")
-    for part, archive, directory in files.stored:
-        yield replace(taken, part=part, digest=archive.digest, directory=_below(target, directory))
-    for host, left in files.left.items():
-        yield replace(
+    entries = [
+        replace(taken, part=part, digest=archive.digest, directory=_below(target, directory))
+        for part, archive, directory in files.stored
+    ]
+    entries += (
+        replace(
             taken,
             part=Part.LEFT,
             left_on=host,
             attempts_hash=hashlib.sha256(repr(left).encode()).hexdigest(),
             is_optional=host not in files.needed_hosts,
         )
+        for host, left in files.left.items()
+    )
+    if entries and (paths := replaced_paths(source.spec)):
+        directories = tuple(_below(target, directory) for directory in files.directories)
+        entries[0] = replace(entries[0], replaces=paths, task_directories=directories)
+    yield from entries

@@ -9,6 +9,7 @@ The state machine must not use this module: a changed rule would change how stor
 from __future__ import annotations
 
 import posixpath
+import re
 from collections.abc import Iterator, Mapping
 
 from depalma.model.jobs import DataVersion, JobSpec, hub_data
@@ -17,11 +18,23 @@ from depalma.model.software.projects import OWN_PACKAGES
 #: The directory at the top of the scratch directory for a job's script and for Depalma's other files.
 OWN_DIRECTORY = ".depalma"
 HUB_CACHE = f"{OWN_DIRECTORY}/hub"
+#: A wildcard that stands for itself, as in the name of a project's subdirectory before a job's outputs.
+_ESCAPED = re.compile(r"\[([*?[])\]")
 
 
 def start_of(spec: JobSpec) -> str:
     """Returns the directory to which the paths of inputs and data sets are relative."""
     return posixpath.normpath(spec.project.directory) if spec.project else "."
+
+
+def replaced_paths(spec: JobSpec) -> tuple[str, ...]:
+    """Returns the outputs that replace the project's directories of their names: those without wildcards.
+
+    The directory in which the task starts, and those above it, hold its code. They are never replaced.
+    """
+    start = start_of(spec)
+    plain = (_ESCAPED.sub(r"\1", glob) for glob in spec.outputs if set("*?[").isdisjoint(_ESCAPED.sub("", glob)))
+    return tuple(path for path in plain if not is_within(start, path))
 
 
 def below(directory: str, path: str) -> str:

@@ -393,6 +393,10 @@ class JobOutput(Struct, frozen=True, array_like=True, gc=False):
     unused: bool = False  #: keeps the place of a field of 0.6
     #: With `left_on`: a hash of the attempts that have left the files, which a retry of that job replaces.
     attempts_hash: str = ""
+    #: Below each of `task_directories`, these paths replace the project's directories, even if no archive has them.
+    #: Only the first entry of a dependency has the two, since their product would be too large to send.
+    replaces: tuple[str, ...] = ()
+    task_directories: tuple[str, ...] = ()
 
     @property
     def source(self) -> str:

@@ -6,12 +6,19 @@ import pytest
 
 from depalma.master.state.handlers.validation import spec_problem
 from depalma.model.data.hub import HubPin
-from depalma.model.data.path_claims import claims_problem
+from depalma.model.data.path_claims import claims_problem, replaced_paths
 from depalma.model.jobs import DataVersion, Dependency, JobSpec, Payload, Project
 
 BLOB = Payload(digest="a" * 64)
 RAW = DataVersion("raw")
 IN_APP = Project(source=BLOB, directory="app", import_paths=(".depalma-packages/metadata",))
+
+
+def test_only_outputs_without_wildcards_replace_directories_and_never_the_tasks_own() -> None:
+    outputs = ("a[[]1]/app", "a[[]1]", "a[[]1]/app/shards", "a[[]1]/app/*", "**", "run-[12]", "results")
+    spec = JobSpec(kind="command", project=Project(source=BLOB, directory="a[1]/app"), outputs=outputs)
+
+    assert replaced_paths(spec) == ("a[1]/app/shards", "results")
 
 
 def from_hub(name: str) -> DataVersion:
