@@ -190,6 +190,21 @@ def test_an_ended_job_with_holes_is_saved_and_fails_the_fetch(client: Client, ct
     assert "has not succeeded" in ctl("result", f"{job.id}.0", "--output", "named").stderr
 
 
+def test_a_job_without_any_of_its_outputs_fails_and_says_so(client: Client, ctl: Call) -> None:
+    cause = "that matches --output *.cvs"
+    assert cause in ctl("run", "-q", "--output", "*.cvs", "touch a.csv", code=1).stderr
+    job = client.command(["touch", "a.csv"], array=2, outputs=["*.cvs"])
+    calls = client.map(abs, [1, 2], outputs=["*.cvs"])
+
+    assert cause in ctl("wait", str(job.id), code=1).stderr
+    assert cause in ctl("show", str(job.id)).stdout
+    assert cause in job.why()
+    for failed in (job, calls):
+        with pytest.raises(JobFailed, match="that matches --output") as raised:
+            list(failed.results(60))
+        assert raised.value.code == "no_outputs"
+
+
 def test_a_stated_condition_holds_beside_an_input(client: Client) -> None:
     line = "echo $DEPALMA_ATTEMPT | tee log >part; [ $DEPALMA_TASK_INDEX$DEPALMA_ATTEMPT != 21 ]"
     first = client.command(["sh", "-c", line], array="1,2,4", outputs=["part"], on_host="h1")

@@ -14,6 +14,7 @@ from depalma.master.state.host_trust import Invitation
 from depalma.master.state.hosts import Host
 from depalma.master.state.invariants import check
 from depalma.master.state.jobs import Job
+from depalma.master.state.missing_outputs import fail_if_without_outputs
 from depalma.master.state.outbox import Webhooks
 from depalma.master.state.queue.concurrency_limits import ConcurrencyLimits
 from depalma.master.state.queue.dependencies import Dependents, follow
@@ -28,6 +29,7 @@ from depalma.master.state.queue.user_shares import FairShares, UserUsage
 from depalma.master.state.request_dedup import RequestDedup
 from depalma.master.state.schedule import Schedule
 from depalma.master.state.steps import Steps, at_once
+from depalma.master.state.task_states import FAILED
 from depalma.master.state.unmet_needs import UnmetNeed
 from depalma.master.state.users import SignIn, Users
 from depalma.model import JobSpec, MasterAddress
@@ -220,6 +222,8 @@ class ClusterState:
             if job.unmet:
                 self.dependents.drop(job)
         if not job.open and job.finished_at is None and job.done.ended == len(job.states) and not job.waits:
+            if ref := fail_if_without_outputs(self, job):
+                self.events.add("task.finished", at, refs=(ref,), words=bytes([FAILED]))
             job.end(at)
             if job.unmet:
                 self.dependents.drop(job)

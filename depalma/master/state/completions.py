@@ -279,6 +279,18 @@ class Completions(Sequence[int]):
         )  # fmt: skip
         self.add(index, astuple(outcome), None, at, other._results[row], other._tails[row] if other._tails else None)
 
+    def add_failure(self, index: int, error: str, error_code: str) -> int:
+        """Withdraws the record of a task's success, and appends it as a failure. Returns the number of its attempt."""
+        row, usage = self._ordinals[index - self._first] - 1, self.usage_of(index)
+        outcome = replace(self._table[self._outcomes[row]], error=error, error_code=error_code)
+        self.withdraw(index)
+        # The result of a failed call would be taken for its exception.
+        tail = self._tails[row] if self._tails else None
+        self.add(index, astuple(outcome), self._started[row], self._finished[row], None, tail)
+        if usage is not None:
+            self.add_usage(usage[0], usage[1] or 0)
+        return outcome.attempt
+
     def note_kept_files(self, index: int, outputs: Payload | None) -> None:
         """Gives a finished task its left files as outputs, or with None notes that these are gone.
 

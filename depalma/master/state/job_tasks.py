@@ -172,6 +172,8 @@ class JobTasks(JobRecord):
         assert record is not None, f"task {self.id}.{index} has not ended"
         self.done.withdraw(index)
         self.tally[code] -= 1
+        if self.keys is not None:
+            self.keys.forget_origin(position)
         past = None
         if record.host:
             error, times = (reason or record.error)[-MAX_PAST_ERROR:], (record.started_at, record.finished_at)
@@ -257,6 +259,14 @@ class JobTasks(JobRecord):
             self.first_bad = self.first + positions[0]
         queued = self.states.find(QUEUED, self.cursor)
         self.cursor = len(self.states) if queued < 0 else queued
+
+    def fail_succeeded(self, index: int, error: str, error_code: str) -> int:
+        """Turns a task's success into the job's first failure, and returns the number of its attempt."""
+        self.states[index - self.first] = FAILED
+        self.tally[SUCCEEDED] -= 1
+        self.tally[FAILED] += 1
+        self.first_bad = index
+        return self.done.add_failure(index, error[:MAX_ERROR], error_code)
 
     def take_result(self, index: int, earlier: JobRecord, earlier_index: int, at: float) -> None:
         """Lets a queued task succeed without running, with the result, files, values and output of another."""

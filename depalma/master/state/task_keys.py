@@ -80,6 +80,12 @@ class TaskKeys:
             _ORIGIN.pack_into(self._origins, position * _ORIGIN.size, *origin)
             self.reused += 1
 
+    def forget_origin(self, position: int) -> None:
+        """Lets a task that is to run no longer count as reused."""
+        if self.origin_of(position) is not None:
+            _ORIGIN.pack_into(self._origins, position * _ORIGIN.size, 0, 0)
+            self.reused -= 1
+
     def note_queued(self, position: int) -> None:
         """Must be called when tasks from this position on have come into the queue."""
         if position < self._search_from:

@@ -99,6 +99,7 @@ TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
     ("running", "blocked"): _BACK_OFF,
     ("succeeded", "blocked"): f"{_GANG}, after a back-off; or {_RECOMPUTED}",
     ("succeeded", "queued"): f"{_GANG}; RetryJobs; or {_RECOMPUTED}",
+    ("succeeded", "failed"): "its job ends, and no task has any of the named outputs",
     ("succeeded", "suspended"): "as to queued, in a job that is suspended",
     ("succeeded", "cancelled"): "as to queued, but the result of one of its sources cannot be had any more",
     ("succeeded", "held"): "as to queued, in a job that is held",

@@ -201,7 +201,7 @@ class TaskView(Struct, frozen=True, kw_only=True):
     attempts: tuple[AttemptView, ...] = ()
     #: what ended it, if not its own code: `memory_limit`, `cpu_time_limit`, `process_limit`, `output_limit`,
     #: `scratch_limit`, `time_limit`, `gpu_memory_limit`, `gpu_idle`, `bad_inputs`, `bad_outputs`, `unreachable` (a
-    #: member of its gang), `host_mismatch` (another Python) or `unsent_stdin`
+    #: member of its gang), `host_mismatch` (another Python), `unsent_stdin` or `no_outputs` (in its whole job)
     error_code: str = ""
     outputs: Payload | None = None  #: the archive of its output files: GET /v1/blobs/DIGEST
     gpus: tuple[int, ...] = ()  #: those that it has while it is on a host

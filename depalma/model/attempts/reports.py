@@ -53,4 +53,5 @@ class Report(Struct, frozen=True, array_like=True, gc=False):
 ERROR_CODES = (
     "memory_limit", "cpu_time_limit", "process_limit", "output_limit", "scratch_limit", "time_limit",
     "bad_inputs", "bad_outputs", "unreachable", "gpu_memory_limit", "gpu_idle", "host_mismatch", "unsent_stdin",
+    "no_outputs",
 )  # fmt: skip

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from depalma.master.state import commands as c
 from depalma.master.state.queries.placement_reasons import explain
+from depalma.master.state.queries.views import job_reason
+from depalma.model import Dependency, Payload
+from depalma.model.api.quotes import ALL_QUOTES
 
 
 def retry(bench, *jobs):
@@ -18,6 +21,37 @@ def ended_twice(bench, outcome, **spec):
         bench.dispatch()
         bench.finish((job.id, 0, number), outcome=outcome)
     return job
+
+
+def test_a_job_without_any_named_output_fails_and_is_retried_whole(bench):
+    bench.host(slots=3)
+    job = bench.submit(3, outputs=("*.csv",))
+    waiting, cleanup = (bench.submit(after=(Dependency(job.id, when),)) for when in ("ok", "fail"))
+    seen = bench.state.events.next_index - 1
+
+    bench.finish(*(ref for _, ref in bench.dispatch()), exit_code=0)
+
+    assert [one.state() for one in (job, waiting, cleanup)] == ["failed", "cancelled", "queued"]
+    assert job_reason(job, ALL_QUOTES).endswith("no task of the job has written a file that matches --output *.csv")
+    assert [event.detail["state"] for event in bench.events(seen) if event.kind == "task.finished"][:3] == [
+        "succeeded", "succeeded", "failed",
+    ]  # fmt: skip
+    bench.check_snapshot()
+    bench.cancel(cleanup.id)
+    retry(bench, job.id)
+    first, *others = (ref for _, ref in bench.dispatch())
+    bench.finish(first, outputs=Payload(digest="b" * 64, size_bytes=9))
+    bench.finish(*others)
+    assert (len(others), job.state()) == (2, "succeeded")
+
+
+def test_a_job_that_names_no_outputs_needs_none(bench):
+    bench.host()
+    job = bench.submit(outputs=("**",))
+
+    bench.finish(*(ref for _, ref in bench.dispatch()))
+
+    assert job.state() == "succeeded"
 
 
 def test_a_retried_task_has_all_its_retries_again(bench):

@@ -140,6 +140,16 @@ def moves_by_reuse(make_bench) -> set[tuple[str, str]]:
     return bench.seen
 
 
+def moves_without_outputs(make_bench) -> set[tuple[str, str]]:
+    bench = make_bench()
+    bench.host("h1")
+    bench.submit(open=True, outputs=("*.csv",))
+    bench.dispatch()
+    bench.finish(REF)
+    bench.ok(c.CloseJob("", 1, bench.tick()))
+    return bench.seen
+
+
 def moves_in_a_gang(make_bench) -> set[tuple[str, str]]:
     """Returns the moves that the ends of other members can make; a second gang keeps the job alive."""
     found = set()
@@ -233,7 +243,7 @@ def test_moves(word, make_bench):
     in_gangs = {pair for pair in moves_in_a_gang(make_bench) if pair[0] == word}
     found = moves_from(make_bench, word) | moves_of_dependents(make_bench) | moves_after_lost_results(make_bench)
     found |= moves_without_files(make_bench)
-    found |= moves_by_reuse(make_bench)
+    found |= moves_by_reuse(make_bench) | moves_without_outputs(make_bench)
     if word in ("failed", "timed_out", "lost"):
         found |= moves_from(make_bench, word, suspended=True) | moves_of_a_cancelled_job(make_bench, word)
 
@@ -241,12 +251,15 @@ def test_moves(word, make_bench):
 
 
 def test_the_table_speaks_of_known_states():
-    """And what has ended stays so, unless it, what it waited for, or another one of its gang, failed and is retried."""
+    """And what has ended stays so, unless it, what it waited for, or another one of its gang, failed and is retried.
+
+    Only a job's end without outputs takes a success back.
+    """
     words = set(get_args(TaskState))
     for (start, end), cause in TRANSITIONS.items():
         assert {start, end} <= words
         if start in ("succeeded", "cancelled"):
-            assert "gang" in cause or cause.startswith(("as to queued", "RetryJobs"))
+            assert "gang" in cause or "outputs" in cause or cause.startswith(("as to queued", "RetryJobs"))
         elif start not in (*LIVE, "suspended"):
             assert start in ("failed", "timed_out", "lost")
             assert cause.startswith("RetryJobs")

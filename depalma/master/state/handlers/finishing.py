@@ -24,6 +24,7 @@ from depalma.master.state.handlers import checkpoints, gang_files, lost_results,
 from depalma.master.state.hosts import Host
 from depalma.master.state.job_record import GangRun
 from depalma.master.state.jobs import Attempt, Job
+from depalma.master.state.missing_outputs import fail_if_without_outputs
 from depalma.master.state.queue import memory_ranges
 from depalma.master.state.queue.gangs import gang_of, members
 from depalma.master.state.steps import Steps
@@ -153,7 +154,8 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | L
             if job.resumption is not None:
                 checkpoints.settle(job, report.task, SUCCEEDED)
             ended.append(ref)
-            words.append(SUCCEEDED)
+            # Settling the job would fail the task too, but only after the event of its success.
+            words.append(FAILED if job.spec.outputs and fail_if_without_outputs(state, job) else SUCCEEDED)
         else:
             if job.gangs and not state.replays_before(6):  # Old rule: each member checks its own outputs.
                 report = gang_files.with_earlier_loss(job, gang_files.check_outputs(job, report))

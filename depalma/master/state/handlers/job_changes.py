@@ -13,6 +13,7 @@ from depalma.master.state.handlers.readers import readers_problem
 from depalma.master.state.handlers.validation import spec_problem
 from depalma.master.state.job_record import NOTHING_ADDED
 from depalma.master.state.jobs import Job
+from depalma.master.state.missing_outputs import has_failed_without_outputs
 from depalma.master.state.queue.gangs import failed_members, members
 from depalma.master.state.steps import Steps, batches
 from depalma.master.state.task_states import CANCELLED, FAILED, FAILURES, FINAL_CODES, QUEUED, SUCCEEDED
@@ -136,6 +137,8 @@ def reopen_cancelled(state: ClusterState, job: Job, at: float) -> Steps[int]:
 
 def reopen_failed(job: Job) -> Steps[int]:
     """Queues the failed tasks of a job again, with their gangs, and returns how many."""
+    if has_failed_without_outputs(job):
+        return (yield from job.reopen(job.positions_of(SUCCEEDED, FAILED)))
     if job.spec.start_within_s or job.spec.task_start_within_s:
         # A task whose environment could not be installed has failed without ever starting.
         for batch in batches(job.positions_of(FAILED)):
