@@ -43,6 +43,33 @@ def test_a_reused_result_outlives_the_job_that_has_computed_it(bench):
     assert OUTPUTS.digest in blobs_of(bench.state)
 
 
+def test_no_task_of_a_job_that_lacks_its_outputs_is_reused(bench):
+    bench.host("h1")
+    job, index = bench.submit(2, reuse=True, outputs=("*.csv",)), KeyIndex()
+    bench.ok(comparison(bench, job))
+    bench.finish(*(ref for _, ref in bench.dispatch()))
+    at_once(index.add_jobs([job]))
+
+    assert (job.state(), job.state_of(0)) == ("failed", "succeeded")
+    assert not list(index.find(bench.state.jobs, job.keys.key_of(0)))
+
+
+def test_a_job_that_reuses_only_tasks_without_outputs_fails_and_can_be_retried(bench):
+    bench.host("h1")
+    bench.ok(comparison(bench, bench.submit(2, reuse=True, outputs=("*.csv",))))
+    without, with_outputs = (ref for _, ref in bench.dispatch())
+    bench.finish(without)
+    bench.finish(with_outputs, outputs=OUTPUTS)
+    job = bench.submit(reuse=True, outputs=("*.csv",))
+
+    bench.ok(comparison(bench, job))
+    assert (job.state(), job.counts().reused) == ("failed", 1)
+    bench.check_snapshot()
+    bench.ok(c.RetryJobs("", (job.id,), bench.tick()))
+    bench.finish(*(ref for _, ref in bench.dispatch()), outputs=OUTPUTS)
+    assert (job.state(), job.counts().reused, job.origin_of(0)) == ("succeeded", 0, None)
+
+
 def test_a_result_that_is_removed_during_the_comparison_is_not_taken(bench):
     bench.host("h1")
     first, second = succeeded_job(bench), bench.submit(reuse=True)

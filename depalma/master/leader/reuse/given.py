@@ -192,7 +192,9 @@ class Given:
     async def _outputs(self, outputs: tuple[JobOutput, ...]) -> Part:
         lots = [(one.directory, Stored(one.digest)) for one in outputs if one.digest]
         # An entry without a digest is a problem, which fails the task.
-        return await self._files(lots, [(one.at_top, one.part) if one.digest else one for one in outputs])
+        places = [(one.at_top, one.part) if one.digest else one for one in outputs]
+        replaced = [(one.replaces, one.task_directories) for one in outputs if one.replaces and self.job.spec.project]
+        return await self._files(lots, places, replaced)
 
     async def _files(self, lots: list[tuple[str, Stored]], *also: object) -> Part:
         files = tuple([(directory, lot, await self._contents.digest_of(lot)) for directory, lot in lots])

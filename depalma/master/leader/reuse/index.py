@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from depalma.master.state.handlers.reuse import has_reusable_result
 from depalma.master.state.jobs import Job
+from depalma.master.state.missing_outputs import names_outputs
 from depalma.master.state.steps import Steps, batches
 from depalma.master.state.task_keys import TaskId
 
@@ -38,7 +39,11 @@ class KeyIndex:
     def find(self, jobs: Mapping[int, Job], key: bytes) -> Iterator[TaskId]:
         """Yields the tasks with this key whose results the state still names, the newest first."""
         for job_id, index in self._tasks.get(key, ()):
-            if has_reusable_result(jobs.get(job_id), index, key) and not _may_have_changed(jobs, jobs[job_id], index):
+            job = jobs.get(job_id)
+            # Until some task of its job has an output, a task that has none may turn out to have failed.
+            if job is None or (names_outputs(job) and not job.done.has_outputs):
+                continue
+            if has_reusable_result(job, index, key) and not _may_have_changed(jobs, job, index):
                 yield job_id, index
 
 
