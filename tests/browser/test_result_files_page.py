@@ -83,3 +83,8 @@ def test_the_data_screen_marks_kept_jobs(page: Page) -> None:
     visit(page, "/data")
     expect(page.locator("td[data-title=What]", has_text="job 1")).to_have_text("job 1 kept")
     expect(page.locator("td[data-title=What]", has_text="job 2")).to_have_text("job 2")
+
+
+def test_a_job_without_any_of_its_outputs_shows_the_cause(page: Page, lab: Lab) -> None:
+    visit(page, f"/jobs/{lab.submit('misspelt', 'touch', 'a.csv', outputs=['*.cvs'], count=2)}")
+    expect(page.get_by_text("no task of the job has written a file that matches --output *.cvs").first).to_be_visible()

@@ -103,7 +103,7 @@ def files_below(directory: Path) -> dict[str, str]:
 def files_of(job: JobHandle, tmp_path: Path) -> dict[str, str]:
     task, target = job.wait(100).tasks()[0], tmp_path / f"files{job.id}"
     if task.left_files or task.outputs:
-        job.outputs(target, everything=True)
+        job.outputs(target, 0, everything=True)
     return files_below(target)
 
 

@@ -198,5 +198,5 @@ def test_files_outlive_an_interruption(cluster, client, ann, agent_directory, tm
     cluster.wait_ready()
     for job in jobs:
         with pytest.warns(UserWarning, match="may be incomplete"):
-            assert files(job.outputs(tmp_path / str(job.id))) == {"model": b"weights\n", "litter": b""}
+            assert files(job.outputs(tmp_path / str(job.id), 0)) == {"model": b"weights\n", "litter": b""}
         assert (agent_directory / f"output/{job.id}/0.1.files/named").read_text() == "1"

@@ -132,7 +132,7 @@ def test_a_host_is_not_removed_before_the_files_of_kept_jobs_are_stored(
     ctl("host", "remove", "h3")
 
     with pytest.warns(UserWarning, match="has not succeeded"):
-        assert files_in(failed.outputs(tmp_path / "failed")) == {"model": "1\n"}
+        assert files_in(failed.outputs(tmp_path / "failed", 0)) == {"model": "1\n"}
     assert files_in(late.outputs(tmp_path / "late", everything=True)) == {"model": "2\n"}
 
 

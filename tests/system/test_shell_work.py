@@ -109,7 +109,7 @@ def test_a_sandbox_gives_up_its_files(call: Call, cluster: LocalCluster, client:
         command = ann.command(["sh", "-c", "echo a >mine"]).wait(60)
         call(f"result {command.id} --output command")
         functions = ann.map(os.system, ["echo b >mine", "echo c >mine; kill -9 $PPID"]).wait(60)
-        call(f"result {functions.id} --output functions")
+        call(f"result {functions.id} --output functions", code=1)
     assert files("command") | files("functions") == {"mine": b"a\n", "0/mine": b"b\n", "1/mine": b"c\n"}
 
 

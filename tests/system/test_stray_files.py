@@ -21,7 +21,7 @@ def test_a_write_above_fails_a_command_whose_files_can_still_be_fetched(client, 
     assert (task.state, task.error_code, task.attempt) == ("failed", "bad_outputs", 1)
     assert "above its scratch directory: ../r" in task.error
     with pytest.warns(UserWarning, match="has not succeeded"):
-        assert (job.outputs(tmp_path / "got") / "above-scratch/score").read_text() == "1\n"
+        assert (job.outputs(tmp_path / "got", 0) / "above-scratch/score").read_text() == "1\n"
 
 
 def test_a_command_keeps_its_own_failure_unless_it_would_go_on(client):

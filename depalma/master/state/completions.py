@@ -281,14 +281,14 @@ class Completions(Sequence[int]):
 
     def add_failure(self, index: int, error: str, error_code: str) -> int:
         """Withdraws the record of a task's success, and appends it as a failure. Returns the number of its attempt."""
-        row, usage = self._ordinals[index - self._first] - 1, self.usage_of(index)
+        row = self._ordinals[index - self._first] - 1
         outcome = replace(self._table[self._outcomes[row]], error=error, error_code=error_code)
         self.withdraw(index)
-        # The result of a failed call would be taken for its exception.
         tail = self._tails[row] if self._tails else None
+        # The result is dropped, since that of a failed call is taken for its exception.
         self.add(index, astuple(outcome), self._started[row], self._finished[row], None, tail)
-        if usage is not None:
-            self.add_usage(usage[0], usage[1] or 0)
+        if self._usage is not None and (usage := self._usage[2 * row : 2 * row + 2]):
+            self._padded_usage(len(self._tasks) - 1).extend(usage)
         return outcome.attempt
 
     def note_kept_files(self, index: int, outputs: Payload | None) -> None:

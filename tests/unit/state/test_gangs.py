@@ -11,7 +11,7 @@ from depalma.master.state import commands as c
 from depalma.master.state.queries.explanation import why
 from depalma.master.state.queries.placement_reasons import explain
 from depalma.master.state.queue.gangs import rest_of_gangs
-from depalma.model import Dependency, JobSpec
+from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.api.quotes import ALL_QUOTES
 
 
@@ -284,7 +284,7 @@ def test_each_output_needs_one_member_that_writes_it(bench, unwritten):
     for rank, positions in enumerate(unwritten):
         assert not rest_of_gangs(job)
         bench.check_snapshot()
-        end(bench, job, rank, exit_code=0, unwritten_outputs=positions)
+        end(bench, job, rank, exit_code=0, unwritten_outputs=positions, outputs=Payload(digest="a" * 64))
     is_lacking = bool({0, 1}.intersection(*unwritten))
     assert states(job) == ["succeeded", "succeeded", "failed" if is_lacking else "succeeded"]
     assert (job.exit_code != 0) == is_lacking

@@ -30,7 +30,7 @@ def _host(bench):
 
 def run(bench, *, model=False, tasks=1, **spec):
     """Runs the first task, and cancels the others."""
-    job = bench.submit(tasks, outputs=("model",), **spec)
+    job = bench.submit(tasks, outputs=("model" if model else "**",), **spec)
     bench.assign((job.id, 0, 1))
     bench.finish((job.id, 0, 1), outputs=Payload(digest="a" * 64, size_bytes=9) if model else None)
     bench.cancel(job.id)
