@@ -279,6 +279,18 @@ class Completions(Sequence[int]):
         )  # fmt: skip
         self.add(index, astuple(outcome), None, at, other._results[row], other._tails[row] if other._tails else None)
 
+    def add_failure(self, index: int, error: str, error_code: str) -> int:
+        """Withdraws the record of a task's success, and appends it as a failure. Returns the number of its attempt."""
+        row = self._ordinals[index - self._first] - 1
+        outcome = replace(self._table[self._outcomes[row]], error=error, error_code=error_code)
+        self.withdraw(index)
+        tail = self._tails[row] if self._tails else None
+        # The result is dropped, since that of a failed call is taken for its exception.
+        self.add(index, astuple(outcome), self._started[row], self._finished[row], None, tail)
+        if self._usage is not None and (usage := self._usage[2 * row : 2 * row + 2]):
+            self._padded_usage(len(self._tasks) - 1).extend(usage)
+        return outcome.attempt
+
     def note_kept_files(self, index: int, outputs: Payload | None) -> None:
         """Gives a finished task its left files as outputs, or with None notes that these are gone.
 
