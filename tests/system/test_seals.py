@@ -181,6 +181,14 @@ def test_a_failure_before_a_pipe_is_not_kept_as_a_success(ctl):
     ctl("run", "--reuse", "false | tee log", code=1)
 
 
+def test_a_result_of_an_empty_stdin_does_not_stand_for_one_that_was_not_sent(environment):
+    def count(**stdin):
+        words = [sys.executable, "-m", "depalma.ctl", "run", "--reuse", "wc -l"]
+        return subprocess.run(words, env=environment, capture_output=True, check=False, **stdin).returncode
+
+    assert (count(stdin=subprocess.DEVNULL), count(input=b"1\n")) == (0, 1)
+
+
 @pytest.mark.long
 def test_stamps_wait_for_a_host_and_outlast_the_leader(cluster, client, data, wait_until):
     def submit(*words):

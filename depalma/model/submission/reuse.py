@@ -19,7 +19,7 @@ NOT_COMPARED = frozenset((
     "alternatives", "survive_s", "checkpoint_exit_code", "checkpoint_every_s", "warn_signal", "warn_before_s",
     "resume_on_timeout", "memory_max_bytes", "idle_s", "gpu_memory_bytes", "gpu_model", "idle_gpu_s", "share", "keep",
     "mail_type", "mail_user", "parent", "log_levels", "keep_state", "private_workers", "submit_directory", "client",
-    "calls_per_worker", "unreadable_stdin", "readers", "prune",
+    "calls_per_worker", "readers", "prune",
 ))  # fmt: skip
 #: These count by what they bring to each task, which leader/reuse/given.py finds out.
 COMPARED_BY_CONTENTS = frozenset((

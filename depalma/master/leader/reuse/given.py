@@ -40,6 +40,7 @@ _PART_OF_FIELD = {
 }
 _PART_OF_FIELD |= dict.fromkeys(("kind", "argv", "line", "shell", "script", "columns"), "the command")
 _PART_OF_FIELD |= dict.fromkeys(("function", "function_pickle", "python"), "the function")
+_PART_OF_FIELD["unreadable_stdin"] = "the standard input"  # An earlier task may have read an empty one.
 _PLAIN_JOB = JobSpec(kind="command")
 _encode = msgspec.msgpack.Encoder(order="deterministic").encode
 PROJECT = "the project"
