@@ -153,6 +153,8 @@ class Project(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     environment: Payload | None = None  #: a blob with the JSON of an `Environment`; its digest identifies it
     wheels: Payload | None = None  #: a stored flat tree with the package files that the client brought
     interpreter: str = ""  #: the path of a Python that the hosts share, instead of an environment
+    #: By the real path of each directory that the caller has sent: its place in the snapshot, and so of its modules.
+    origins: dict[str, str] = {}
     # The other fields only describe the project.
     name: str = ""
     packages_from: str = ""  #: such as `uv.lock`

@@ -19,8 +19,8 @@ from depalma.agent.projects import activation
 from depalma.agent.projects.needs import EnvironmentNeed, ProjectSnapshotNeed
 from depalma.agent.projects.runtime import ProjectRuntime
 from depalma.agent.workers.messages import CALLER_PYTHON
-from depalma.agent.workers.project_copy import COPY_SUFFIX, SOURCE_TREE
-from depalma.model.attempts.in_task import JOB_PROJECT
+from depalma.agent.workers.project_copy import SOURCE_TREE
+from depalma.model.attempts.in_task import COPY_SUFFIX, JOB_PROJECT
 from depalma.model.data.submit_directory import SUBMIT_DIR_ID
 from depalma.model.jobs import Project
 from depalma.model.software.environments import digest_of, python_of, user_of

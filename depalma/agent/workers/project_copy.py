@@ -11,15 +11,13 @@ from collections.abc import Container, Mapping
 from time import process_time
 from typing import TYPE_CHECKING
 
-from depalma.model.attempts.in_task import JOB_PROJECT
+from depalma.model.attempts.in_task import COPY_SUFFIX, JOB_PROJECT
 
 if TYPE_CHECKING:
     from depalma.common.files.walker import Found
 
 #: The variable that names the host's copy of a project snapshot.
 SOURCE_TREE = "DEPALMA_SOURCE_TREE"
-#: A worker's copy has the name of its scratch directory, and this.
-COPY_SUFFIX = ".project"
 #: All files are checked only after a call that took this many times as long as the check does.
 _LOOK_FACTOR = 50
 #: The working directory gets a time in the past, so that a new entry shows even within the same tick of the clock.

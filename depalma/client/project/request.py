@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from depalma.errors import ConfigError
-from depalma.model.attempts.in_task import JOB_IMAGE, JOB_PROJECT
+from depalma.model.attempts.in_task import COPY_SUFFIX, JOB_IMAGE, JOB_PROJECT
 from depalma.model.jobs import Project
 from depalma.model.software.images import FOREIGN_IMAGE_ENDINGS, IMAGE_PYTHON, Image, package_name
 from depalma.model.text import saved_text
@@ -306,7 +306,12 @@ def _with_python(request: ProjectRequest, python: object) -> ProjectRequest:
 def inherited_project() -> Project | None:
     """Returns the project of the task that this process belongs to, if any."""
     described = os.environ.get(JOB_PROJECT)
-    return msgspec.json.decode(described, type=Project) if described else None
+    project = msgspec.json.decode(described, type=Project) if described else None
+    if project and project.source and (scratch := os.environ.get("DEPALMA_SCRATCH")):
+        # The modules that this task sends on come from its own copies.
+        copies = map(os.path.realpath, (scratch, scratch + COPY_SUFFIX))
+        return msgspec.structs.replace(project, origins=dict.fromkeys(copies, ""))
+    return project
 
 
 def inherited_image() -> Image | None:

@@ -104,6 +104,7 @@ class SentProject:
             start = _relative(Path(request.here), root) or ""
             check_is_sent(root / start, root)
             self.project = replace(self.project, directory=start, git_commit=git.commit, git_dirty=git.is_dirty)
+            self.project = replace(self.project, origins=_origins({root: ""}))
 
         with cache_entry(request) as entry:
             if request.interpreter:
@@ -149,6 +150,7 @@ class SentProject:
         root = Path(self._request.root)
         places = {root: ""} if self._request.root else {}
         added = self._own_packages(resolution.own_packages, entry, places)
+        self.project = replace(self.project, origins=_origins(places))
         products = _products_at(places, resolution.products)
         if resolution.fetched_import_paths is not None:
             top = root if self._request.root else Path(self._request.packages_from).parent
@@ -273,6 +275,11 @@ def _check(question: EnvironmentCheck) -> ApiCall[ClusterNeeds]:
     wait_s = _CHECK_S if question.urls or question.python else 0.0
     answer = yield Request("POST", "/v1/environments/check", msgspec.json.encode(question), JSON, wait_s=wait_s)
     return msgspec.json.decode(answer.body, type=ClusterNeeds)
+
+
+def _origins(places: dict[Path, str]) -> dict[str, str]:
+    """Returns the `origins` of a project whose snapshot has these directories at these places."""
+    return {real: place for path, place in places.items() if (real := os.path.realpath(path)).isprintable()}
 
 
 def _relative(path: Path, root: Path) -> str | None:

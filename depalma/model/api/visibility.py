@@ -104,7 +104,8 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     Payload: _seen_by(readers="inline digest size_bytes"),
     Project: _seen_by(
         readers="source directory import_paths environment wheels interpreter name packages_from package_count "
-        "python git_commit git_dirty has_build_settings is_partial"
+        "python git_commit git_dirty has_build_settings is_partial",
+        nobody="origins",
     ),
     DataVersion: _seen_by(readers="name version tree user path hub"),
     HubPin: _seen_by(readers="commit listing private pattern"),

@@ -21,6 +21,8 @@ TASK_ID = "DEPALMA_TASK_ID"
 JOB_PROJECT = "DEPALMA_JOB_PROJECT"
 #: Of a task: likewise its `Image`.
 JOB_IMAGE = "DEPALMA_JOB_IMAGE"
+#: A worker's copy of its project has the name of its scratch directory, and this.
+COPY_SUFFIX = ".project"
 
 #: The variable of a task that holds the absolute path of its checkpoint directory.
 CHECKPOINT_VARIABLE = "DEPALMA_CHECKPOINT"

@@ -24,6 +24,7 @@ from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, versi
 from depalma.model import JobSpec, Payload
 from depalma.model.data.attachments import attached_to
 from depalma.model.data.each_file import own_paths
+from depalma.model.data.module_origins import ORIGINS, Origins
 from depalma.model.jobs import OPTIONS, checkpoint_dependency
 from depalma.model.protocols.agents import JobOutput
 from depalma.model.submission.reuse import COMPARED_BY_CONTENTS, KEY_BYTES, NOT_COMPARED, hides_position
@@ -41,6 +42,8 @@ _PART_OF_FIELD |= dict.fromkeys(("function", "function_pickle", "python"), "the 
 _PLAIN_JOB = JobSpec(kind="command")
 _encode = msgspec.msgpack.Encoder(order="deterministic").encode
 PROJECT = "the project"
+#: So much is read of the origins of a bundle, which is enough for ten thousand modules and packages.
+_ORIGINS_BYTES = 4 << 20
 
 
 class Part(NamedTuple):
@@ -75,6 +78,7 @@ class Given:
         self._shared: Parts | None = None
         self._shared_digest = b""
         self._tree: TreeIndex | None = None
+        self._bundles: dict[str, Part] = {}
         self._repeats: Counter[bytes] = Counter()
 
     async def new_key(self, index: int, is_taken: Callable[[bytes], bool]) -> bytes:
@@ -115,7 +119,7 @@ class Given:
         if code := self._context.state.tree_digest(job.code_index):
             parts["the code log"] = _part(code)
         if spec.attachments and spec.attachments.code:
-            parts["the modules"] = _part(spec.attachments.code)
+            parts["the modules"] = await self._modules(spec.attachments.code[0])
         if image := spec.image:
             parts["the image"] = _part(replace(image, reference="", platforms=()) if image.digest else image)
         if project := spec.project:
@@ -136,7 +140,7 @@ class Given:
         payload, place = job.argument_of(index)
         if payload is not None and spec.kind == "function":
             if code := attached_to(await self._context.blobs.attachments(payload), place).code:
-                parts["the modules of the argument"] = _part(code)
+                parts["the modules of the argument"] = await self._modules(code[0])
         elif payload is not None and template_of(spec).is_numbered:
             parts["its number {#}"] = _part(index)
         if spec.each_file and spec.each_file.tree and payload is not None:
@@ -162,6 +166,18 @@ class Given:
         if payload.digest:
             return await self._context.blobs.item(payload.digest, place)
         return items.read(payload.inline, place)
+
+    async def _modules(self, digest: str) -> Part:
+        """Returns the part of a bundle of user code: its files, and their places if these are in the project."""
+        if digest not in self._bundles:
+            blobs, project = self._context.blobs, self.job.spec.project
+            if await blobs.item(digest, 0, _ORIGINS_BYTES) == ORIGINS.encode():
+                origins = Origins.decode(await blobs.item(digest, 1, _ORIGINS_BYTES))
+                places = origins.in_project(project.origins if project else {})
+                self._bundles[digest] = _part(ascii((origins.contents, sorted(places.items()))))
+            else:
+                self._bundles[digest] = _part(digest)
+        return self._bundles[digest]
 
     async def _own_files(self, tree: Payload, index: int) -> Part:
         """Returns the part of a tree that one task gets."""

@@ -327,7 +327,7 @@ def _project_problem(spec: JobSpec) -> LogCommandRejected | None:
             return bad_field(f"project.{field}", text, "at most 1000 characters, and no control characters")
     if project.interpreter and spec.image is None and (project.environment or not project.interpreter.startswith("/")):
         return bad_field("project.interpreter", project.interpreter, "an absolute path, instead of an environment")
-    for path in (project.directory, *project.import_paths):
+    for path in (project.directory, *project.import_paths, *project.origins.values()):
         if len(path) > 1000 or not is_plain(path) or path.startswith("/") or ".." in path.split("/"):
             return bad_field("project", path, "only paths inside the snapshot")
     return range_problem("project.import_paths", len(project.import_paths), 0, 1000)

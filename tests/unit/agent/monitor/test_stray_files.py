@@ -8,7 +8,7 @@ import pytest
 from depalma.agent.directory.agent_directory import opened_directory
 from depalma.agent.monitor import attempt_packages, stray_files
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX
-from depalma.agent.workers.project_copy import COPY_SUFFIX
+from depalma.model.attempts.in_task import COPY_SUFFIX
 
 
 @pytest.fixture
