@@ -15,7 +15,7 @@ from typing import Any
 
 from depalma.errors import RemoteError
 from depalma.model.attempts.in_task import JOB_PROJECT
-from depalma.shipping import bundle, loading
+from depalma.shipping import loading
 
 Dumps = Callable[[object], bytes]
 Loads = Callable[[bytes], Any]
@@ -126,20 +126,11 @@ def _text(show: Callable[[object], str], value: object) -> str:
 
 
 def _why_not_sent(error: BaseException) -> list[str]:
-    """Returns a note that says why a file was left out of the bundle, if the error is a FileNotFoundError for such a
-    file.
-    """
+    """Returns a note for a FileNotFoundError that says why the file has not come with the user's modules."""
     if not isinstance(error, FileNotFoundError) or not isinstance(error.filename, str | os.PathLike):
         return []
-    for directory in loading.directories:
-        before, found, path = os.path.normpath(error.filename).partition(f"{directory}/")
-        if found and not before:
-            with open(f"{directory}/{bundle.LEFT_OUT}", encoding="utf-8") as file:
-                lines = [line.partition("\t") for line in file.read().splitlines()]
-            reasons = (reason for name, _, reason in lines if f"{path}/".startswith(f"{name}/"))
-            reason = next(reasons, "no package carries it")
-            return [f"{path} was not sent with your code: {reason}. Pass its content, or use the option `inputs`."]
-    return []
+    path = os.path.normpath(os.fsdecode(error.filename))
+    return [reason for code in loading.bundles if (reason := code.why_missing(path))][:1]
 
 
 # ---------------------------------------------------------------- in the client

@@ -5,16 +5,18 @@ Every worker imports this, so the rest is imported when a task needs it. Stored 
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from depalma.shipping.bundle_imports import SentCode
 
 #: A part of a pickle: the bytes themselves, or digest, begin and end of a range of an attachment.
 Piece = bytes | tuple[str, int, int]
 
 _root = ""
 _entered: tuple[str, ...] = ()
-_shipped: set[str] = set()
-#: Where the bundles of this worker are unpacked.
-directories: list[str] = []
+#: The bundles of this worker.
+bundles: list[SentCode] = []
 
 
 def enter(root: str, user_code: tuple[str, ...]) -> None:
@@ -24,10 +26,8 @@ def enter(root: str, user_code: tuple[str, ...]) -> None:
     if user_code != _entered:
         from depalma.shipping import bundle_directories, bundle_imports
 
-        directories[:] = [bundle_directories.unpacked(_path(digest), f"{root}/scratch/shipped") for digest in user_code]
-        for directory in reversed(directories):
-            names = bundle_imports.install(directory)
-            _shipped.update(name.partition(".")[0] for name in names)
+        directories = [bundle_directories.unpacked(_path(digest), f"{root}/scratch/shipped") for digest in user_code]
+        bundles.extend(map(bundle_imports.install, reversed(directories)))
         _entered = user_code
 
 
@@ -38,7 +38,7 @@ def root_directory() -> str:
 
 def is_shipped(module: str) -> bool:
     """Returns whether a module belongs to the user code of this worker's tasks."""
-    return module.partition(".")[0] in _shipped
+    return any(module.partition(".")[0] in code.tops for code in bundles)
 
 
 def assemble(pieces: list[Piece], buffers: list[str | bytes], read_only: bool) -> Any:

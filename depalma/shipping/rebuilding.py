@@ -228,8 +228,9 @@ def _use_originals_as_defaults(load: Load, function: FunctionType) -> None:
 
 def _add_source(function: FunctionType, file: str, first_line: int, text: str) -> None:
     """Gives `linecache` a function's source lines, so that tracebacks show them although the host lacks the file."""
-    if function.__globals__.get("__name__") != "__main__" and os.path.exists(file):
-        return  # the host may import this module, and then needs all of its lines
+    module = function.__globals__.get("__name__")
+    if module != "__main__" and (os.path.exists(file) or getattr(sys.modules.get(str(module)), "__file__", "") == file):
+        return  # The host has imported this module or may do so, and then needs all of its lines.
     lines = _sources.setdefault(file, [])
     # An entry without a time of modification is never compared with the disk. IPython shows its cells this way.
     linecache.cache[file] = (0, None, lines, file)

@@ -20,6 +20,7 @@ from depalma.common.files import whole_files
 from depalma.model.data.ignore_rules import IgnoreRules
 from depalma.model.text import saved_text
 from depalma.shipping import bundle, import_scan, installed
+from depalma.shipping.sent_loaders import SentLoader
 
 #: Of data files together; the largest are left out.
 DATA_BYTES = 64 << 20
@@ -65,13 +66,14 @@ class OwnFiles:
 
     def __init__(self, modules: Iterable[str]) -> None:
         self.files: dict[str, tuple[str, Stamp]] = {}  #: by path in the bundle
+        self.origins: dict[str, tuple[str, str]] = {}  #: see `Origins.paths`
         self.left_out: dict[str, str] = {}  #: the reason, by path in the bundle
         self.importable: frozenset[str] = frozenset()  #: top-level names in own directories, if the code computes names
         self._units: dict[str, object] = {}  #: modules and whole packages, with their `__file__` if they are imported
         self._young: set[str] = set()  #: paths modified so recently that their stamps might miss another edit
         self._watched: dict[str, Stamp | None] = {}  #: the paths whose change makes these files outdated
         self._metadata: dict[str, bytes] = {}
-        self._located: dict[str, tuple[str, list[str]]] = {}
+        self._located: dict[str, _Location] = {}
         self._search_path = _search_path()
         self._wanted, seen = set(modules), set[str]()
         while new := sorted(self._wanted - seen):
@@ -92,7 +94,8 @@ class OwnFiles:
     def has_files_of(self, earlier: OwnFiles) -> bool:
         """Returns whether these files are certain to give the same bundle as the `earlier` ones."""
         is_certain = earlier._young.isdisjoint(path for path, _ in earlier.files.values())
-        return is_certain and (self.files, self.left_out) == (earlier.files, earlier.left_out)
+        is_equal = (self.files, self.origins, self.left_out) == (earlier.files, earlier.origins, earlier.left_out)
+        return is_certain and is_equal
 
     def packed(self) -> bytes:
         """Reads the files, and returns them as a bundle, with the lists of its modules and of what was left out."""
@@ -100,12 +103,13 @@ class OwnFiles:
         for name, (path, _) in self.files.items():
             try:
                 with open(path, "rb") as file:
-                    contents[name] = file.read()
+                    contents[f"{bundle.FILES}/{name}"] = file.read()
             except OSError as error:
                 left_out[name] = f"it cannot be read ({error.strerror})"
+        contents |= {f"{name.partition('.')[0]}.py": bundle.STAND_IN for name in self._units}
         contents[bundle.MODULES] = "\n".join(sorted(self._units)).encode()
         contents[bundle.LEFT_OUT] = "\n".join(map("\t".join, sorted(left_out.items()))).encode(errors="replace")
-        return bundle.pack(contents)
+        return bundle.pack(contents, self.origins)
 
     # ------------------------------------------------------------ from names to modules
 
@@ -125,20 +129,20 @@ class OwnFiles:
                 near = self._names_in(self._own_directories() if directories is None else directories)
                 self._wanted.update(prefix + one for one in near if one.startswith(part[:-1]))
                 return
-            file, directories = self._locate(prefix + part, directories)
+            file, origin, directories = self._locate(prefix + part, directories)
             if file:
-                self._take(prefix + part, file)
+                self._take(prefix + part, file, origin)
                 return
             prefix += f"{part}."
 
-    def _locate(self, name: str, within: list[str] | None) -> tuple[str, list[str]]:
+    def _locate(self, name: str, within: list[str] | None) -> _Location:
         """Returns the file of a module, or the directories of a namespace package.
 
         If it has no file, its possible directories are watched.
         """
         if name not in self._located:
-            file, _ = self._located[name] = _locate(name, within)
-            if not file:  # it may be written later
+            self._located[name] = _locate(name, within)
+            if not self._located[name].file:  # it may be written later
                 for directory in self._own_directories() if within is None else within:
                     self._watch(directory)
         return self._located[name]
@@ -168,10 +172,8 @@ class OwnFiles:
 
     # ------------------------------------------------------------ from modules to files
 
-    def _take(self, name: str, file: str) -> None:
-        """Adds a whole package, or a single module with the files beside it that its source names, unless it is
-        installed or ignored.
-        """
+    def _take(self, name: str, file: str, origin: str) -> None:
+        """Adds a whole package or a single module, unless it is installed or ignored."""
         if name in self._units or installed.is_installed(file) or (stamp := self._watch(file)) is None:
             return
         directory, base = os.path.split(file)
@@ -181,17 +183,14 @@ class OwnFiles:
             return
         self._units[name] = installed.attributes_of(name).get("__file__")
         if is_package:
+            origin = os.path.dirname(origin)
             self._walk(
                 directory, target, [os.path.dirname(directory), directory], (os.path.dirname(os.path.realpath(file)),)
             )
-            return
-        target += base[base.index(".") :] if base.endswith((".so", ".pyd", ".pyc")) else ".py"
-        for named in self._add(target, file, stamp).files:
-            path = os.path.join(directory, named)
-            if (found := self._watch(path)) is not None and stat.S_ISREG(found.mode):
-                beside = target[: target.rfind("/") + 1] + named
-                if self._may_go(path, beside, [directory], os.path.realpath(directory)):
-                    self._add(beside, path, found)
+        else:
+            target += base[base.index(".") :] if base.endswith((".so", ".pyd", ".pyc")) else ".py"
+            self._add(target, file, stamp)
+        self.origins[target] = origin, os.path.join(os.path.realpath(os.path.dirname(origin)), os.path.basename(origin))
 
     def _walk(self, directory: str, target: str, ruled_by: list[str], above: tuple[str, ...]) -> None:
         """Adds the files below a directory of a package.
@@ -237,21 +236,17 @@ class OwnFiles:
                     ignored = ruled
         return ignored
 
-    def _add(self, target: str, path: str, stamp: Stamp) -> _Mentions:
-        """Adds one file to the bundle.
-
-        For Python source it also queues the modules that it imports, and returns what it refers to.
-        """
+    def _add(self, target: str, path: str, stamp: Stamp) -> None:
+        """Adds one file to the bundle. For Python source it also queues the modules that it imports."""
         self.files[target] = path, stamp
         if not target.endswith(".py"):
-            return _Mentions()
+            return
         # The stamp of a file that was just modified may miss a further edit, so the cache is bypassed.
         read = _mentions.__wrapped__ if path in self._young else _mentions
         mentions = read(path, stamp, target.rpartition("/")[0].replace("/", "."))
         self._wanted.update(mentions.modules)
         for name in mentions.distributions:
             self._metadata.update(installed.metadata_of(name))
-        return mentions
 
     def _limit_data(self) -> None:
         """Leaves out the largest data files until the rest fit into DATA_BYTES."""
@@ -268,13 +263,12 @@ class _Mentions(NamedTuple):
     """What a source file refers to."""
 
     modules: Iterable[str] = ()
-    files: Iterable[str] = ()  #: that it may read beside itself
     distributions: Iterable[str] = ()  #: whose version it may ask for
 
 
 @lru_cache(maxsize=20_000)
 def _mentions(path: str, stamp: Stamp, package: str) -> _Mentions:
-    """Scans a source file for the modules, data files and distributions that it refers to.
+    """Scans a source file for the modules and distributions that it refers to.
 
     `stamp` is only part of the cache key.
     """
@@ -283,14 +277,11 @@ def _mentions(path: str, stamp: Stamp, package: str) -> _Mentions:
             source = file.read()
     except OSError:
         return _Mentions()
-    files, distributions = [], set()
-    if "__file__" in source or ("importlib" in source and "resources" in source):
-        joined = re.sub(r"""["']\s*[/,]\s*["']""", "/", source)  # "data" / "table.csv"
-        files = re.findall(r"""["']/?((?:\w[\w-]*/)*\w[\w.-]*\.\w+)["']""", source + joined)
+    distributions = set()
     if "importlib" in source and "metadata" in source:
         asked = re.findall(r"""(?:version|metadata|distribution)\(\s*["']([\w.-]+)["']""", source)
         distributions = {*asked, package.partition(".")[0]} - {"", "depalma"}
-    return _Mentions(import_scan.in_source(source, package), set(files), distributions)
+    return _Mentions(import_scan.in_source(source, package), distributions)
 
 
 @lru_cache(maxsize=256)
@@ -317,12 +308,27 @@ def _search_path() -> list[str]:
         return [*sys.path, ""]
 
 
-def _locate(name: str, within: list[str] | None) -> tuple[str, list[str]]:
+class _Location(NamedTuple):
+    """Where a module is."""
+
+    file: str  #: empty for a namespace package, or if there is none
+    origin: str  #: its `__file__`, which differs from `file` in a task to which it was sent
+    directories: list[str]  #: of a namespace package
+
+
+def _location_of(origin: str, loader: object) -> _Location:
+    origin = os.path.abspath(origin)
+    return _Location(loader.sent_file if isinstance(loader, SentLoader) else origin, origin, [])
+
+
+def _locate(name: str, within: list[str] | None) -> _Location:
     """Returns the file of a module, or else the directories of a namespace package. Imports nothing."""
     loaded: dict[str, Any] = installed.attributes_of(name)
     if loaded:
         file = loaded.get("__file__")
-        return (os.path.abspath(file), []) if isinstance(file, str) else ("", list(loaded.get("__path__") or ()))
+        if isinstance(file, str):
+            return _location_of(file, loaded.get("__loader__"))
+        return _Location("", "", list(loaded.get("__path__") or ()))
     spec = None
     if within is None:
         with suppress(ImportError, ValueError):
@@ -330,10 +336,10 @@ def _locate(name: str, within: list[str] | None) -> tuple[str, list[str]]:
             spec = next(filter(None, (finder.find_spec(name, None) for finder in finders)), None)
     spec = spec or PathFinder.find_spec(name.rpartition(".")[2], _search_path()[-1:] if within is None else within)
     if spec is None:
-        return "", []
+        return _Location("", "", [])
     if spec.has_location and spec.origin:
-        return os.path.abspath(spec.origin), []
-    return "", list(spec.submodule_search_locations or ())
+        return _location_of(spec.origin, spec.loader)
+    return _Location("", "", list(spec.submodule_search_locations or ()))
 
 
 def _listing(directory: str, most: int | None = None) -> list[str]:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from depalma import Client, LocalCluster, Rejected
@@ -132,7 +134,14 @@ with depalma.Client() as client, client.executor() as executor:
     assert ", in over" in error.__notes__[0]
     print(executor.submit(helpers.needs_package).exception())
     import lab.tables
-    print(executor.submit(lab.tables.read, "tls.key").exception().__notes__[0])
+    assert executor.submit(lab.tables.read, "tls.key").result() == "secret"  # The host has the package's place.
+    held = client.map(lab.tables.read, ["tls.key"], hold=True)
+    pathlib.Path("src").rename("moved")
+    held.release()
+    try:
+        list(held.results())
+    except FileNotFoundError as error:
+        print(error.__notes__[0])
 """
 
 
@@ -143,7 +152,7 @@ def test_a_script_with_modules_and_an_editable_package(run: Run) -> None:
 
 
 def test_which_of_several_modules_of_one_name_is_used(run: Run, client: Client, on_hosts: Path, tmp_path: Path) -> None:
-    """User code comes before the code log and the host's, but is in the host's place if it is the same."""
+    """User code comes before the code log and the host's, and has its caller's place even if it is the same."""
     shared = "import os\ndef f(): return os.path.dirname(__file__)"
     write(on_hosts, {"tools.py": "def f(): return 'host'", "shared.py": shared})
     write(tmp_path, {"log/added.py": "def f(): return 'log'"})
@@ -155,7 +164,140 @@ def test_which_of_several_modules_of_one_name_is_used(run: Run, client: Client, 
         assert client.submit("tools:f").result(60) == "host"
         assert client.submit("added:f").result(60) == "log"
         own = f"def f(): return {user!r}"
-        assert run(script, {"added.py": own, "tools.py": own, "shared.py": shared}) == f"{user} {user} {on_hosts}\n"
+        assert run(script, {"added.py": own, "tools.py": own, "shared.py": shared}) == f"{user} {user} {tmp_path}\n"
+
+
+DATASET = """
+import inspect, multiprocessing, pathlib, subprocess, sys, os
+HERE = pathlib.Path(__file__).parent
+def rows(_=None): return sum(len(file.read_text().split()) for file in HERE.glob("data/*.csv"))
+def save(): (HERE / "model.txt").write_text("fitted")
+def read(_): return (HERE / "data/a.csv").read_text()
+def file(): return __file__
+def own_text(_): return inspect.getsource(own_text)
+def fail(_): return 1 / 0  # as sent
+def in_children():
+    found = []
+    for method in ("fork", "spawn", "forkserver"):
+        with multiprocessing.get_context(method).Pool(1) as pool:
+            found.append(pool.apply(file))
+    variables = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
+    printed = subprocess.check_output([sys.executable, "-P", "-m", "dataset"], env=variables, text=True)
+    return {*found, printed.strip()}
+def nested(_=None):
+    import depalma
+    with depalma.Client() as client:
+        return client.submit(rows).result(), client.submit(file).result()
+if __name__ == "__main__": print(__file__)
+"""
+PACKAGE = """
+import importlib, importlib.resources, pkgutil
+def describe(_):
+    import space.part
+    plugins = [importlib.import_module(f"{__name__}.{one.name}").__file__ for one in pkgutil.iter_modules(__path__)]
+    data = (importlib.resources.files(__name__) / "table.txt").read_text(), pkgutil.get_data(__name__, "table.txt")
+    return __file__, list(__path__), plugins, data, space.part.__file__, list(space.__path__)
+"""
+WITH_DATA = {
+    "lib/dataset.py": DATASET,
+    "lib/data/a.csv": "1 2 3",
+    "lib/data/b.csv": "4 5 6",
+    "lib/kit/__init__.py": PACKAGE,
+    "lib/kit/plugin.py": "",
+    "lib/kit/table.txt": "sent",
+    "lib/space/part.py": "",
+}
+IMPORTS = """
+import os, sys
+from pathlib import Path
+sys.path.insert(0, os.path.abspath("lib"))
+import depalma, dataset, kit
+client = depalma.Client()
+"""
+
+
+def test_a_module_finds_its_neighbours_where_its_caller_has_them(run: Run, tmp_path: Path) -> None:
+    script = """
+with client.executor() as executor:
+    assert executor.submit(dataset.rows).result() == client.submit(dataset.rows).result() == 6
+    assert executor.submit(kit.describe, 0).result() == kit.describe(0)
+    executor.submit(dataset.save).result()
+    assert executor.submit(dataset.in_children).result() == {dataset.__file__}
+"""
+    run(IMPORTS + script, WITH_DATA)
+    assert (tmp_path / "lib/model.txt").read_text() == "fitted"
+
+
+@pytest.mark.parametrize("change", ["edit", "remove"])
+def test_a_module_runs_and_shows_what_was_sent_whatever_its_place_has(run: Run, change: str) -> None:
+    script = f"""
+import shutil
+expected = [kit.describe(0), dataset.own_text(0), (0, dataset.__file__)]
+functions = kit.describe, dataset.own_text, dataset.nested, dataset.fail, dataset.read
+jobs = [client.map(function, [0], hold=True) for function in functions]
+if {change!r} == "remove":
+    shutil.rmtree("lib")
+else:
+    shutil.rmtree("lib/data")
+    for path in [*Path("lib").rglob("*.py"), Path("lib/kit/table.txt")]:
+        path.write_text("raise SystemError\\n" * 20)
+for job in jobs:
+    job.release()
+found = [value for job in jobs[:3] for value in job.results()]
+assert found == expected, found
+print(jobs[3].wait().tasks()[0].error)
+try:
+    list(jobs[4].results())
+except FileNotFoundError as error:
+    print(*getattr(error, "__notes__", ()))
+"""
+    printed = run(IMPORTS + script, WITH_DATA)
+    assert re.search(r'lib/dataset.py", line 9, in fail\n.* 1 / 0  # as sent', printed)
+    assert ("dataset.py was sent as code, but this host has no /" in printed) == (change == "remove")
+
+
+def test_a_module_of_a_project_has_its_place_in_the_workers_copy(run: Run) -> None:
+    script = """
+with client.executor(project=".", python=sys.executable) as executor:
+    look = lambda: (os.getcwd(), dataset.rows(), dataset.in_children(), kit.describe(0)[:2], dataset.nested())
+    top, *found, (rows, file) = executor.submit(look).result()
+    assert top != os.getcwd()
+    assert found == [6, {f"{top}/lib/dataset.py"}, (f"{top}/lib/kit/__init__.py", [f"{top}/lib/kit"])], found
+    assert rows == 6 and file.endswith(".project/lib/dataset.py") and not file.startswith(top), file
+job = client.map(lambda _: dataset.save(), [0], project=".", python=sys.executable, outputs=["lib/model.txt"])
+assert list(job.results()) == [None] and not Path("lib/model.txt").exists()
+"""
+    run(IMPORTS + script, WITH_DATA)
+
+
+def test_reuse_counts_the_place_of_a_module_only_within_a_project(run: Run) -> None:
+    script = """
+import importlib, os, sys, depalma
+def call(directory, **options):
+    sys.modules.pop("sample", None)
+    sys.path[0] = os.path.abspath(directory)
+    return next(iter(client.map(importlib.import_module("sample").draw, [0], reuse=True, **options).results()))
+with depalma.Client() as client:
+    print(call("a") == call("b"))
+    options = {"project": ".", "python": sys.executable}
+    print(call("a", **options) == call("a", **options), call("a", **options) == call("b", **options))
+"""
+    sample = "import os\ndef draw(_): return os.urandom(8)"
+    assert run(script, {"a/sample.py": sample, "b/sample.py": sample}) == "True\nTrue False\n"
+
+
+def test_a_compiled_module_is_loaded_from_what_was_sent(run: Run, tmp_path: Path) -> None:
+    library, name = Path(msgspec._core.__file__), "_core"
+    write(tmp_path, {"fast/__init__.py": f"def file(_):\n    from . import {name}\n    return {name}.__file__"})
+    shutil.copy(library, tmp_path / "fast")
+    script = """
+import depalma, fast, shutil
+job = depalma.Client().map(fast.file, [0], hold=True)
+shutil.rmtree("fast")
+job.release()
+print(*job.results())
+"""
+    assert run(script, {}) == f"{tmp_path}/fast/{library.name}\n"
 
 
 SWEEP = """

@@ -245,7 +245,8 @@ class Worker:
             if loss is not None:
                 outcome = outcomes.with_lost_output(outcome, loss)
         if self._project is not None:
-            self._project.clean(time() - started_at)
+            # A module may have written an output beside itself, which must leave with this call however short it was.
+            self._project.clean(float("inf") if self.jobs[task.job_key].outputs else time() - started_at)
         if self._prepared_in_project:
             self._prepared_in_project.share_with_first_call(self.scratch)
         left_files = self._renew_scratch(task.keep_scratch)

@@ -38,9 +38,9 @@ def test_what_is_imported_goes_and_nothing_else(write: Write, tmp_path: Path, mo
     monkeypatch.setattr(user_files, "DIRECTORY_ENTRIES", 5)
     sent = {
         "start.py": "import os, yaml, depalma, vendored, unwanted\ndef f():\n from space import one\n import pkg.sub",
-        "space/one.py": "from . import two\nopen(Path(__file__).parent / 'in' / 'named.csv')",
+        "space/one.py": "from . import two",
         "space/two.py": "importlib.import_module(f'plugin_{name}')",
-        **dict.fromkeys(("space/in/named.csv", "plugin_a.py", "pkg/__init__.py", "pkg/sub.py", "pkg/secrets.py"), ""),
+        **dict.fromkeys(("plugin_a.py", "pkg/__init__.py", "pkg/sub.py", "pkg/secrets.py"), ""),
         **dict.fromkeys(("pkg/tables/a.csv", "pkg/ca.pem", "pkg/credentials/__init__.py"), ""),
     }
     kept = "passwords.py data.csv space/other.py space/big.npy unwanted.py vendored/__init__.py pkg/.env pkg/tls.key "
@@ -98,7 +98,7 @@ def test_old_bundles_are_removed_unless_a_worker_uses_them(tmp_path: Path, monke
     monkeypatch.setattr(bundle_directories, "KEPT", 1)
     parent = tmp_path / "shipped"
     for name in ("used", "new"):
-        (tmp_path / name).write_bytes(bundle.pack({"a/b.py": name.encode()}))
+        (tmp_path / name).write_bytes(bundle.pack({"a/b.py": name.encode()}, {}))
     bundle_directories.unpacked(str(tmp_path / "used"), str(parent))
     (parent / "old").mkdir()
     for name in ("used", "old"):
@@ -108,7 +108,7 @@ def test_old_bundles_are_removed_unless_a_worker_uses_them(tmp_path: Path, monke
     assert sorted(os.listdir(parent)) == ["new", "used"]
 
 
-@pytest.mark.parametrize("data", [bundle.pack({"../out": b""}), bundle.pack({"a": b"12"})[:-1], b""])
+@pytest.mark.parametrize("data", [bundle.pack({"../out": b""}, {}), bundle.pack({"a": b"12"}, {})[:-1], b""])
 def test_a_damaged_bundle_leaves_nothing(data: bytes, tmp_path: Path) -> None:
     (tmp_path / "blob").write_bytes(data)
     with pytest.raises(ValueError):
