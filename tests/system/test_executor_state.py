@@ -250,7 +250,39 @@ def test_an_output_that_setup_keeps_open_fails_its_calls(client: Client) -> None
             print(item, file=self.log, flush=True)
 
     job = client.map(Writer(), range(2), outputs=["*.txt"], max_running=1, on_host=client.hosts()[0].name).wait(60)
-    assert ["keeps log.txt open" in task.error for task in job.tasks()] == [True, True]
+    assert ["the output 'log.txt' may be cut" in task.error for task in job.tasks()] == [True, True]
+
+
+def test_each_call_that_leaves_an_output_open_fails_unless_it_is_isolated(client: Client, tmp_path: Path) -> None:
+    def work(item: int) -> None:
+        logging.basicConfig(filename="run.log", level=logging.INFO, format="%(message)s")
+        logging.info("item %s", item)
+        assert item, "The next call must not get this worker either."
+
+    options = {"outputs": ["*.log"], "max_running": 1, "on_host": client.hosts()[0].name}
+    first, *others = client.map(work, range(3), **options).wait(60).tasks()
+    assert "AssertionError" in first.error
+    assert [(task.error_code, "'run.log' may be cut" in task.error) for task in others] == [("bad_outputs", True)] * 2
+
+    job = client.map(work, [1, 2], isolate=True, **options).wait(60)
+    assert [job.outputs(tmp_path / str(n), n).joinpath("run.log").read_text() for n in (0, 1)] == [
+        "item 1\n",
+        "item 2\n",
+    ]
+
+
+def test_an_output_is_open_if_a_child_can_write_to_it_but_not_if_it_is_read(client: Client, tmp_path: Path) -> None:
+    def keep_others(_: int) -> None:
+        Path("rows.txt").write_text("whole")
+        string.kept = open("other.log", "w"), open("rows.txt")  # noqa: SIM115
+
+    def start(_: int) -> None:
+        with open("rows.txt", "w") as file:
+            string.child = subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=file)
+
+    job = client.map(keep_others, [0], outputs=["rows.txt"]).wait(60)
+    assert (job.outputs(tmp_path) / "rows.txt").read_text() == "whole"
+    assert client.map(start, [0], outputs=["rows.txt"]).wait(60).tasks()[0].error_code == "bad_outputs"
 
 
 def test_the_workers_of_a_map_exit_in_order(client: Client, tmp_path: Path, wait_until: Any) -> None:

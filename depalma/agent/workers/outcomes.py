@@ -50,6 +50,20 @@ def with_lost_output(outcome: Outcome, reason: str) -> Outcome:
     return Outcome(error=message, error_code="bad_outputs")
 
 
+def with_open_output(root: str, outcome: Outcome, name: str) -> Outcome:
+    """Fails a call that has left an output open for writing. One that has failed keeps its cause."""
+    if outcome.error:
+        return outcome
+    if outcome.digest:
+        with suppress(OSError):
+            os.unlink(f"{root}/blobs/out/{outcome.digest}")
+    error = (
+        f"the output {name!r} may be cut: it was still open for writing when the call ended, and leaves with that "
+        "call; open and close it in each call, or pass isolate=True"
+    )
+    return Outcome(error=error, error_code="bad_outputs")
+
+
 def exit_code_of(problem: BaseException) -> int | None:
     """Returns the code with which a SystemExit would end a program; None for any other exception."""
     if not isinstance(problem, SystemExit):

@@ -5,7 +5,6 @@ All other files leave with the call that has written them.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import shutil
 from collections.abc import Sequence
@@ -51,17 +50,6 @@ class PreparedFiles:
                 self.files.update([name, *(name + suffix for suffix in _COMPANIONS)])
                 self._unshared.append(name)
         self._before.clear()
-
-    def open_outputs(self, outputs: Sequence[str]) -> list[str]:
-        """Returns the outputs that this process has open for writing."""
-        top, found = os.path.realpath(self._top), set()
-        for descriptor in os.listdir("/proc/self/fd"):
-            with suppress(OSError):  # The descriptor of the listing itself is closed by now.
-                path = PurePath(os.readlink(f"/proc/self/fd/{descriptor}"))
-                is_written = fcntl.fcntl(int(descriptor), fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY
-                if is_written and path.is_relative_to(top) and _is_output(path.relative_to(top), outputs):
-                    found.add(str(path.relative_to(top)))
-        return sorted(found)
 
     def share_with_first_call(self, target: str) -> bool:
         """Hard-links the prepared files into `target`, so that the user sees them among the first call's files.

@@ -176,7 +176,7 @@ class Worker:
             return False
         if job.isolation:
             return self._run_isolated(task, job, started_at)
-        return self._run_here(task, started_at)
+        return self._run_here(task, job, started_at)
 
     def _preload(self, job: WorkerJob) -> Outcome | None:
         """Imports the modules that a job names, unless they are there. Returns the task's failure if that fails."""
@@ -195,18 +195,29 @@ class Worker:
         error = describe(problem)
         return outcomes.pack_exception(self.root, problem, error, self.result_limit_bytes)._replace(error=error)
 
-    def _run_here(self, task: WorkerTask, started_at: float) -> bool:
+    def _run_here(self, task: WorkerTask, job: WorkerJob, started_at: float) -> bool:
         """Runs a task in this process and answers. Returns whether another task may follow."""
         cpu_s = process_time()
         outcome = self._work(task)
         if os.getpid() != self.pid:
             os._exit(0)  # The function has forked, and its child came back here.
+        if still_open := self._open_output(job.outputs) if job.outputs else "":
+            outcome = outcomes.with_open_output(self.root, outcome, still_open)
         usage = self._usage.since(cpu_s) if time() - started_at > _MEASURED_S else None
         self._answer(task, outcome, usage, started_at)
         if self._is_half_prepared:  # The next try must not find what this one has done.
             return False
+        if still_open:  # Later calls would write to a file that has left, and would not fail for it.
+            return False
         self._await_exec_sessions()
         return True
+
+    def _open_output(self, outputs: tuple[str, ...]) -> str:
+        """Returns an output that this process or one below it has open for writing; empty if there is none."""
+        # Only workers that need it pay for it.
+        from depalma.agent.workers.open_outputs import open_output
+
+        return open_output([self.scratch, *([self._project.top] if self._project else [])], outputs)
 
     def _run_isolated(self, task: WorkerTask, job: WorkerJob, started_at: float) -> bool:
         """Runs a task in a process of its own. Returns whether this process may fork again."""
@@ -340,11 +351,6 @@ class Worker:
         if strays := stray_files.strays(self._parent):  # Later calls would lack them.
             raise RuntimeError(f"{name}: {stray_files.error_for(strays)}")
         in_scratch.note(job.outputs, job.checkpoint)
-        if job.outputs and not job.has_one_task and (still_open := in_scratch.open_outputs(job.outputs)):
-            raise RuntimeError(
-                f"{name} keeps {still_open[0]} open, but as an output the file leaves with this call, and what later "
-                "calls write to it would be lost; open it in each call"
-            )
         if self._project and in_project is not None:
             in_project.note(job.outputs)
             self._project.spared = in_project.files
