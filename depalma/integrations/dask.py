@@ -15,18 +15,24 @@ from distributed import Security, SpecCluster, Status, Worker
 from distributed.comm import Comm, connect
 from distributed.core import Server
 from distributed.deploy import ProcessInterface
+from msgspec.structs import replace
 
+from depalma.client import functions
 from depalma.client.client import Client, newest_open_client
 from depalma.client.core import core_of
+from depalma.client.executors import surroundings
 from depalma.client.forwarding.port_forward import PortForward
+from depalma.client.jobs import changes
 from depalma.client.jobs.handles import JobHandle
 from depalma.client.options import FunctionOptions
 from depalma.client.process import lifetime
-from depalma.client.submission import specs
+from depalma.client.submission import specs, submit_directory
+from depalma.client.submission.job_fields import bad_option
 from depalma.errors import DepalmaError, Rejected
 from depalma.integrations import dask_caller
 from depalma.integrations.dask_processes import CREDENTIALS, HOLD, SCHEDULER, SETTINGS, WORKER, MutualTls
 from depalma.model import FINAL_STATES, JobView
+from depalma.model.data.job_paths import SubmitDirectory
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -68,6 +74,8 @@ class DepalmaCluster(SpecCluster):  # type: ignore[misc]
     is the newest open one, or else the current context. With `dashboard`, the scheduler serves Dask's dashboard, which
     has no login: everybody on its host or on this machine can then read it.
 
+    Workers run in this program's directory if hosts share it, by the rule of executors. With `in_scratch` they do not.
+
     The scheduler and each worker get `dask.config` as it is at their start, and the user's modules as of this call.
     A worker that crashes starts again, with a warning. If all fail to start three times in a row, the cluster closes.
 
@@ -84,6 +92,7 @@ class DepalmaCluster(SpecCluster):  # type: ignore[misc]
         scheduler_host: str = "",
         worker_options: Mapping[str, Any] | None = None,
         dashboard: bool = False,
+        in_scratch: bool = False,
         asynchronous: bool = False,
         **options: Unpack[FunctionOptions],
     ) -> None:
@@ -93,8 +102,10 @@ class DepalmaCluster(SpecCluster):  # type: ignore[misc]
         if "preload" in options:  # That of a job imports before a fork, and a nanny's process is none.
             raise TypeError("'preload' is no option of a DepalmaCluster; give Dask's own in worker_options")
         fields = specs.function_fields(
-            options, ("n_workers", "client", "scheduler_host", "worker_options", "dashboard")
+            options, ("n_workers", "client", "scheduler_host", "worker_options", "dashboard", "in_scratch")
         )
+        if not isinstance(in_scratch, bool) or (in_scratch and options.get("cwd")):
+            raise bad_option("in_scratch", in_scratch, "False, or True if there is no cwd")
         for idle in sorted(of_workers.keys() & _IDLE_OPTIONS):
             if of_workers.pop(idle):
                 raise TypeError(f"{idle!r} is no option of a DepalmaCluster: {_IDLE_OPTIONS[idle]}")
@@ -108,6 +119,8 @@ class DepalmaCluster(SpecCluster):  # type: ignore[misc]
         common |= {"name": f"{options.get('name', 'dask')}-scheduler", "on_host": scheduler_host}
         common["ports"] = ("scheduler", "dashboard") if dashboard else ("scheduler",)
         scheduler = _SchedulerJob(self, client, security, common, size | dict(worker_options or {}), n_workers)
+        if not in_scratch and not options.get("inputs"):
+            scheduler.offer(submit_directory.current(), of_workers)
         if not asynchronous:
             scheduler.submit()  # in this thread, so that Ctrl-C ends the wait for a host
         of_workers["name"] = f"{options.get('name', 'dask')}-worker"
@@ -183,6 +196,7 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
     job: JobHandle
     addresses: list[str]  #: at which workers look for it
     _hold: Comm
+    directory: SubmitDirectory | None = None  #: the caller's, if the workers run there
 
     def __init__(
         self,
@@ -202,9 +216,29 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
         self.job_options = job_options
         self._worker_options = worker_options
         self._n_workers = n_workers
+        self._offered: SubmitDirectory | None = None
+        self._options_of_workers: dict[str, Any] = {}
         self._settings: dask_caller.Settings = {}
         self._watch: asyncio.Task[None] | None = None
         self._settings_watch: asyncio.Task[None] | None = None
+
+    def offer(self, directory: SubmitDirectory | None, options_of_workers: dict[str, Any]) -> None:
+        """Has `submit` choose the caller's directory for workers with these options, if their hosts share it."""
+        self._offered, self._options_of_workers = directory, options_of_workers
+
+    def _in_directory(self, job: specs.PreparedJob) -> specs.PreparedJob:
+        """Chooses the directory of the workers, and returns the scheduler's job in it if its own hosts share it too."""
+        if (here := self._offered) is None:
+            return job
+        core = core_of(self.client)
+
+        def ask(options: dict[str, Any], *, tells: bool) -> SubmitDirectory | None:
+            of_executor = specs.function_job(int, [], is_open=True, options=self.job_options | {"ports": ()} | options)
+            return core.run(surroundings.shared_directory(core.with_project(of_executor), here, tells=tells))
+
+        self.directory = ask({"on_host": ""} | self._options_of_workers, tells=True)
+        own = self.directory and ask({}, tells=False)
+        return replace(job, spec=replace(job.spec, submit_directory=own, cwd=own.path)) if own else job
 
     def submit(self) -> None:
         """Submits the scheduler's job, and returns when the scheduler answers.
@@ -226,7 +260,8 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
             arguments = {"n_workers": self._n_workers, "is_local": _is_local(self.client), "dashboard": dashboard}
             options["env"][SCHEDULER] = json.dumps(arguments)
             main = dask_caller.job_function(self._worker_options)
-            self.job = self.client.map(main, [self._worker_options], **options)
+            job = specs.function_job(main, functions.one_call_each([self._worker_options]), options=options)
+            self.job = self.client._start(self._in_directory(job), watch=True)
             self._resources.callback(self.job.cancel)
             host, port = self._forward("scheduler").address
             self.address = f"tls://{host}:{port}"
@@ -345,15 +380,20 @@ class _WorkerJob(ProcessInterface):  # type: ignore[misc]
         """Submits the worker's job as a copy of the scheduler's job, with the worker's own resources and variables."""
         scheduler: _SchedulerJob = self._owner.scheduler
         common = scheduler.job_options
-        arguments = {"name": self._name, "addresses": scheduler.addresses, "has_cwd": bool(common.get("cwd"))}
+        arguments = {"name": self._name, "addresses": scheduler.addresses}
+        arguments["has_cwd"] = bool(common.get("cwd") or scheduler.directory)
         arguments["has_hash_seed"] = "PYTHONHASHSEED" in (common.get("env") or {})
         env = dask_caller.nanny_variables() | dict(common.get("env") or {})
         env |= {WORKER: json.dumps(arguments), SETTINGS: dask_caller.packed_settings()}
         options: Any = {"restartable": True, "on_host": "", **self._job_options, "ports": (), "env": env}
         self.has_joined = False
         # A copy has the same snapshot of the project, however that has been edited since.
-        self._job = await asyncio.to_thread(scheduler.client.submit_like, scheduler.job, **options)
-        if core_of(scheduler.client).stream.notices.expect(self._job.id, common.get("echo")).is_echoed:
+        core, here = core_of(scheduler.client), scheduler.directory
+        fields = {"cwd": here.path, "submit_directory": here} if here else {}
+        copy = await asyncio.to_thread(core.run, changes.submit_like(core.stream, scheduler.job.id, options, **fields))
+        core.submitted.append(copy)
+        self._job = JobHandle(scheduler.client, copy)
+        if core.stream.notices.expect(self._job.id, common.get("echo")).is_echoed:
             self._job._watched()
 
     async def _replace_after_failures(self) -> None:

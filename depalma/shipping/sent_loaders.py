@@ -88,11 +88,11 @@ class _Source(SentLoader, SourceFileLoader):  # type: ignore[misc]
         return code and _with_file_name(code, self.path)
 
 
-class _Bytecode(SentLoader, SourcelessFileLoader):  # type: ignore[misc]
+class _Bytecode(SentLoader, SourcelessFileLoader):
     pass
 
 
-class _Extension(SentLoader, ExtensionFileLoader):  # type: ignore[misc]
+class _Extension(SentLoader, ExtensionFileLoader):
     def create_module(self, spec: ModuleSpec) -> ModuleType:
         """Has the system load the library that was sent."""
         module = super().create_module(self._sent)

@@ -38,7 +38,6 @@ PATIENCE = {
 #: Programs whose results differ, and what they are told about it.
 WARNED = {
     "late_configuration": "distributed.scheduler.worker-saturation was set after Dask's scheduler had started",
-    "relative_file": r"a task has written 'result.txt' .*cwd=",
 }
 #: What Depalma must say besides, in programs that do the same on both.
 TOLD = {
@@ -101,7 +100,9 @@ def test_a_program_does_the_same_on_both(program, differences, environment, tmp_
     else:
         differences.judge(program, ours, theirs)
         assert re.search(TOLD.get(program, ""), told)
-        assert not any(re.search(warning, told) for warning in [*WARNED.values(), "in its scratch directory"])
+        assert not any(
+            re.search(warning, told) for warning in [*WARNED.values(), "in its scratch directory", "a task has written"]
+        )
     if program == "printing":
         assert theirs.stdout in ours.stdout
 
@@ -198,6 +199,21 @@ def test_no_port_is_opened_for_the_probes_of_a_job_on_one_host(client) -> None:
     """Dask's scheduler is such a job, but it mostly starts too slowly for the test above to see these ports."""
     sockets = client.command(["ss", "--listening", "--tcp", "--numeric"], hosts=1).wait(WITHIN_S).logs()
     assert set(re.findall(r"(\S+):\d+ ", sockets)) == {"127.0.0.1"}
+
+
+def test_workers_leave_the_callers_directory_as_those_of_an_executor_do(python, tmp_path) -> None:
+    (tmp_path / "given.csv").touch()
+    (tmp_path / "other.csv").touch()
+    done = python("""
+import distributed, glob, pathlib
+for options in ({"inputs": ["given.csv"]}, {"scratch": "1G"}, {"in_scratch": True}):
+    with DepalmaCluster(1, **options) as cluster, distributed.Client(cluster) as client:
+        print(client.submit(glob.glob, "*.csv").result())
+        client.submit(pathlib.Path("result.txt").touch).result()
+""")
+    assert done.stdout == "['given.csv']\n[]\n[]\n"
+    assert re.search(r"a task has written 'result.txt' .*cwd=", done.stderr)
+    assert not (tmp_path / "result.txt").exists()
 
 
 def test_the_hash_seed_of_env_overrules_that_of_the_nanny(python) -> None:

@@ -39,20 +39,34 @@ class Surroundings:
 
     def added_to(self, job: PreparedJob) -> PreparedJob:
         """Returns a job with the variables. Unless it needs another directory, it also offers the caller's."""
-        spec, (own, deleted) = job.spec, self._variables
-        has_files = job.inputs is not None or spec.image is not None or bool(spec.project and spec.project.source)
-        here = None if has_files or needs_other_directory(spec) else self._directory
-        return replace(job, spec=replace(spec, env=own | spec.env, unset_env=deleted, submit_directory=here))
+        own, deleted = self._variables
+        here = None if _has_own_directory(job) else self._directory
+        return replace(job, spec=replace(job.spec, env=own | job.spec.env, unset_env=deleted, submit_directory=here))
 
 
-def choose_directory(spec: JobSpec) -> ApiCall[DirectoryChoice]:
-    """Asks the cluster whether a job can run in the directory that it offers."""
+def _has_own_directory(job: PreparedJob) -> bool:
+    """Returns whether a job, with its project attached, has files or a `cwd` that rule out the caller's directory."""
+    spec = job.spec
+    has_files = job.inputs is not None or spec.image is not None or bool(spec.project and spec.project.source)
+    return has_files or needs_other_directory(spec)
+
+
+def shared_directory(job: PreparedJob, here: SubmitDirectory, *, tells: bool = True) -> ApiCall[SubmitDirectory | None]:
+    """Returns the caller's directory `here` with its hosts, if an executor with this job would run its calls there."""
+    if _has_own_directory(job):
+        return None
+    spec = replace(job.spec, submit_directory=here)
+    return in_chosen_directory(spec, (yield from choose_directory(spec, tells=tells))).submit_directory
+
+
+def choose_directory(spec: JobSpec, *, tells: bool = True) -> ApiCall[DirectoryChoice]:
+    """Asks the cluster whether a job can run in the directory that it offers. With `tells`, it logs what is lost."""
     assert spec.submit_directory is not None
     question = replace(spec, env={}, count=0, function="", function_pickle=None, attachments=None)
     choice = msgspec.convert((yield from submissions.directory_choice(question)), DirectoryChoice)
-    if not choice.is_shared:
+    if tells and not choice.is_shared:
         log.info("depalma: no host shares %s, so calls run in scratch directories", spec.submit_directory.path)
-    elif choice.hosts_left_out:
+    elif tells and choice.hosts_left_out:
         _tell_of_idle_hosts(spec.submit_directory.path, len(choice.hosts), choice.hosts_left_out)
     return choice
 

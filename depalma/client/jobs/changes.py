@@ -57,8 +57,8 @@ def retry(stream: ResultStream, jobs: list[int], options: Mapping[str, Any]) -> 
     return answer["changed"]
 
 
-def submit_like(stream: ResultStream, earlier: int | str, options: Mapping[str, Any]) -> ApiCall[int]:
-    """Submits a copy of a job or task in which these `JobOptions` are replaced, and returns its id."""
+def submit_like(stream: ResultStream, earlier: int | str, options: Mapping[str, Any], **fields: Any) -> ApiCall[int]:
+    """Submits a copy of a job or task in which these `JobOptions` and `fields` are replaced, and returns its id."""
     from depalma.client.jobs.outdated_inputs import notes_on_inputs
     from depalma.client.jobs.outdated_projects import notes_on_edits
 
@@ -66,7 +66,7 @@ def submit_like(stream: ResultStream, earlier: int | str, options: Mapping[str, 
         raise TypeError("a copy keeps the project of its job, and its image; for others, submit a new job")
     job, task = (yield from find_task(earlier)) if isinstance(earlier, str) else (earlier, None)
     options = specs.rereadable(options)
-    changes = as_changes(specs.fields(options))
+    changes = as_changes(specs.fields(options)) | fields
     yield from storage_routes.spare([job])
     if "after" in changes:
         changes["after"] = yield from with_ids(changes["after"])
