@@ -6,7 +6,9 @@ Those whose names begin with `joblib_` use loky as their original, and the other
 import atexit
 import contextlib
 import decimal
+import glob
 import gzip
+import logging
 import multiprocessing
 import os
 import random
@@ -717,6 +719,63 @@ def module_is_patched_by_the_script(_here):
 @program
 def working_directory(_here):
     return once(os.getcwd) == os.getcwd()
+
+
+def only_ours(**options):
+    return options if sys.argv[1] == "ours" else {}
+
+
+@program
+def glob_in_a_scratch_directory(_here):
+    Path("rows.csv").touch()
+    return once(glob.glob, "*.csv", **only_ours(in_scratch=True))
+
+
+def module_with_data(here):
+    Path("rows.csv").write_text("1 2 3")
+    Path("dataset.py").write_text(
+        "from pathlib import Path\n"
+        "def look(): return __file__, [file.read_text() for file in Path(__file__).parent.glob('*.csv')]"
+    )
+    sys.path.insert(0, here)
+    return __import__("dataset")
+
+
+@program
+def module_finds_its_data(here):
+    dataset = module_with_data(here)
+    return once(dataset.look) == dataset.look()
+
+
+@program
+def module_of_a_project(here):
+    dataset = module_with_data(here)
+    file, rows = once(dataset.look, **only_ours(project=".", python=sys.executable))
+    assert rows == ["1 2 3"]
+    return file == dataset.__file__
+
+
+def look_with_loky(function):
+    from joblib.externals.loky import ProcessPoolExecutor as Loky
+
+    with Loky(1) as executor:
+        return executor.submit(function).result()
+
+
+@program
+def joblib_child_of_a_call_finds_the_data_of_a_module(here):
+    dataset = module_with_data(here)
+    return parallel()(calls(look_with_loky, [dataset.look])) == [dataset.look()]
+
+
+def log_to_a_file():
+    logging.basicConfig(filename="run.log")
+    logging.warning("done")
+
+
+@program
+def output_stays_open(_here):
+    return once(log_to_a_file, **only_ours(outputs=["*.log"]))
 
 
 @program

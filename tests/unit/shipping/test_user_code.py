@@ -6,11 +6,14 @@ import ast
 import importlib
 import os
 import random
+import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
+from depalma import items
 from depalma.client import functions
 from depalma.shipping import bundle, bundle_directories, import_scan, user_files
 from depalma.shipping.user_code import UserCode
@@ -114,3 +117,41 @@ def test_a_damaged_bundle_leaves_nothing(data: bytes, tmp_path: Path) -> None:
     with pytest.raises(ValueError):
         bundle_directories.unpacked(str(tmp_path / "blob"), str(tmp_path / "shipped"))
     assert os.listdir(tmp_path / "shipped") == []
+
+
+def in_new_python(packed: bytes, directory: Path, program: str) -> list[str]:
+    """Runs a program that has installed a bundle, as a worker does, and returns what it has printed."""
+    directory.mkdir()
+    bundle.unpack(packed, str(directory))
+    source = f"import sys\nfrom depalma.shipping.bundle_imports import install\n{program}"
+    return subprocess.check_output([sys.executable, "-c", source, directory], text=True).splitlines()
+
+
+def test_a_package_loads_where_its_place_must_not_be_read(write: Write, tmp_path: Path) -> None:
+    write({"sealed/__init__.py": "", "sealed/part.py": "def fail(): 1 / 0", "sealed/table.txt": "rows"})
+    program = f"""
+import importlib.resources, inspect, traceback
+def forbid(event, arguments):  # File modes would not stop root.
+    if event in ("open", "os.listdir", "os.scandir") and str(arguments[0]).startswith({str(tmp_path / "sealed")!r}):
+        raise PermissionError(13, "Permission denied")
+sys.addaudithook(forbid)
+install(sys.argv[1])
+from sealed.part import fail
+print(inspect.getfile(fail), inspect.getsource(fail).strip(), sep="\\n")
+print((importlib.resources.files("sealed") / "table.txt").read_text(), importlib.util.find_spec("sealed.absent"))
+try:
+    fail()
+except ZeroDivisionError as error:
+    print(traceback.extract_tb(error.__traceback__)[-1].line)
+"""
+    printed = in_new_python(OwnFiles(["sealed"]).packed(), tmp_path / "cache", program)
+    assert printed == [f"{tmp_path}/sealed/part.py", "def fail(): 1 / 0", "rows None", "def fail(): 1 / 0"]
+
+
+def test_a_bundle_without_origins_has_the_places_of_equal_files_on_the_host(write: Write, tmp_path: Path) -> None:
+    files = {"equal/__init__.py": "", "equal/part.py": "", "other.py": "", ".modules": "equal\nother"}
+    write({"equal/__init__.py": "", "equal/part.py": "", "other.py": "raise SystemExit(1)"})
+    packed = items.pack([text.encode() for pair in files.items() for text in pair])
+    program = f"sys.path.append({str(tmp_path)!r}); install(sys.argv[1]); import equal.part, other\n"
+    program += "print(equal.part.__file__, other.__file__)"
+    assert in_new_python(packed, tmp_path / "cache", program) == [f"{tmp_path}/equal/part.py {tmp_path}/cache/other.py"]
