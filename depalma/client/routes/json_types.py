@@ -1391,6 +1391,7 @@ class ProjectJson(TypedDict, total=False):
     environment: PayloadJson | None
     wheels: PayloadJson | None
     interpreter: str
+    origins: dict[str, str]
     name: str
     packages_from: str
     package_count: int
