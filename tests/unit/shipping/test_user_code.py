@@ -6,11 +6,14 @@ import ast
 import importlib
 import os
 import random
+import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
+from depalma import items
 from depalma.client import functions
 from depalma.shipping import bundle, bundle_directories, import_scan, user_files
 from depalma.shipping.user_code import UserCode
@@ -38,9 +41,9 @@ def test_what_is_imported_goes_and_nothing_else(write: Write, tmp_path: Path, mo
     monkeypatch.setattr(user_files, "DIRECTORY_ENTRIES", 5)
     sent = {
         "start.py": "import os, yaml, depalma, vendored, unwanted\ndef f():\n from space import one\n import pkg.sub",
-        "space/one.py": "from . import two\nopen(Path(__file__).parent / 'in' / 'named.csv')",
+        "space/one.py": "from . import two",
         "space/two.py": "importlib.import_module(f'plugin_{name}')",
-        **dict.fromkeys(("space/in/named.csv", "plugin_a.py", "pkg/__init__.py", "pkg/sub.py", "pkg/secrets.py"), ""),
+        **dict.fromkeys(("plugin_a.py", "pkg/__init__.py", "pkg/sub.py", "pkg/secrets.py"), ""),
         **dict.fromkeys(("pkg/tables/a.csv", "pkg/ca.pem", "pkg/credentials/__init__.py"), ""),
     }
     kept = "passwords.py data.csv space/other.py space/big.npy unwanted.py vendored/__init__.py pkg/.env pkg/tls.key "
@@ -98,7 +101,7 @@ def test_old_bundles_are_removed_unless_a_worker_uses_them(tmp_path: Path, monke
     monkeypatch.setattr(bundle_directories, "KEPT", 1)
     parent = tmp_path / "shipped"
     for name in ("used", "new"):
-        (tmp_path / name).write_bytes(bundle.pack({"a/b.py": name.encode()}))
+        (tmp_path / name).write_bytes(bundle.pack({"a/b.py": name.encode()}, {}))
     bundle_directories.unpacked(str(tmp_path / "used"), str(parent))
     (parent / "old").mkdir()
     for name in ("used", "old"):
@@ -108,9 +111,47 @@ def test_old_bundles_are_removed_unless_a_worker_uses_them(tmp_path: Path, monke
     assert sorted(os.listdir(parent)) == ["new", "used"]
 
 
-@pytest.mark.parametrize("data", [bundle.pack({"../out": b""}), bundle.pack({"a": b"12"})[:-1], b""])
+@pytest.mark.parametrize("data", [bundle.pack({"../out": b""}, {}), bundle.pack({"a": b"12"}, {})[:-1], b""])
 def test_a_damaged_bundle_leaves_nothing(data: bytes, tmp_path: Path) -> None:
     (tmp_path / "blob").write_bytes(data)
     with pytest.raises(ValueError):
         bundle_directories.unpacked(str(tmp_path / "blob"), str(tmp_path / "shipped"))
     assert os.listdir(tmp_path / "shipped") == []
+
+
+def in_new_python(packed: bytes, directory: Path, program: str) -> list[str]:
+    """Runs a program that has installed a bundle, as a worker does, and returns what it has printed."""
+    directory.mkdir()
+    bundle.unpack(packed, str(directory))
+    source = f"import sys\nfrom depalma.shipping.bundle_imports import install\n{program}"
+    return subprocess.check_output([sys.executable, "-c", source, directory], text=True).splitlines()
+
+
+def test_a_package_loads_where_its_place_must_not_be_read(write: Write, tmp_path: Path) -> None:
+    write({"sealed/__init__.py": "", "sealed/part.py": "def fail(): 1 / 0", "sealed/table.txt": "rows"})
+    program = f"""
+import importlib.resources, inspect, traceback
+def forbid(event, arguments):  # File modes would not stop root.
+    if event in ("open", "os.listdir", "os.scandir") and str(arguments[0]).startswith({str(tmp_path / "sealed")!r}):
+        raise PermissionError(13, "Permission denied")
+sys.addaudithook(forbid)
+install(sys.argv[1])
+from sealed.part import fail
+print(inspect.getfile(fail), inspect.getsource(fail).strip(), sep="\\n")
+print((importlib.resources.files("sealed") / "table.txt").read_text(), importlib.util.find_spec("sealed.absent"))
+try:
+    fail()
+except ZeroDivisionError as error:
+    print(traceback.extract_tb(error.__traceback__)[-1].line)
+"""
+    printed = in_new_python(OwnFiles(["sealed"]).packed(), tmp_path / "cache", program)
+    assert printed == [f"{tmp_path}/sealed/part.py", "def fail(): 1 / 0", "rows None", "def fail(): 1 / 0"]
+
+
+def test_a_bundle_without_origins_has_the_places_of_equal_files_on_the_host(write: Write, tmp_path: Path) -> None:
+    files = {"equal/__init__.py": "", "equal/part.py": "", "other.py": "", ".modules": "equal\nother"}
+    write({"equal/__init__.py": "", "equal/part.py": "", "other.py": "raise SystemExit(1)"})
+    packed = items.pack([text.encode() for pair in files.items() for text in pair])
+    program = f"sys.path.append({str(tmp_path)!r}); install(sys.argv[1]); import equal.part, other\n"
+    program += "print(equal.part.__file__, other.__file__)"
+    assert in_new_python(packed, tmp_path / "cache", program) == [f"{tmp_path}/equal/part.py {tmp_path}/cache/other.py"]
