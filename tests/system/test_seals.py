@@ -209,3 +209,16 @@ def test_stamps_wait_for_a_host_and_outlast_the_leader(cluster, client, data, wa
     client.undrain_host("h1")
     assert compared.wait(60).state == "failed"
     assert "has changed since the task was compared" in compared.tasks()[0].error
+
+
+def test_a_module_finds_the_files_beside_it_that_are_read(environment, data):
+    """The two directories have equal modules, so only their paths tell the calls apart."""
+    module = "import pathlib\ndef read(_):\n    return pathlib.Path(__file__).with_name('value').read_text()\n"
+    script = "import depalma, lab; print(*depalma.Client().map(lab.read, [0], reuse=True, reads='..').results())"
+    for name in "ab":
+        (data / name).mkdir()
+        (data / name / "lab.py").write_text(module)
+        (data / name / "value").write_text(name)
+    for name in "ab":
+        printed = subprocess.check_output([sys.executable, "-c", script], cwd=data / name, env=environment, text=True)
+        assert printed == f"{name}\n"

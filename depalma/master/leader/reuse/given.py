@@ -193,7 +193,8 @@ class Given:
         """Returns the part of a bundle of user code: its files, and their places if these are in the project."""
         if digest not in self._bundles:
             blobs, project = self._context.blobs, self.job.spec.project
-            if await blobs.item(digest, 0, _ORIGINS_BYTES) == ORIGINS.encode():
+            # With `reads`, a module may find other files beside its `__file__`, so the caller's paths count too.
+            if not self.job.spec.reads and await blobs.item(digest, 0, _ORIGINS_BYTES) == ORIGINS.encode():
                 origins = Origins.decode(await blobs.item(digest, 1, _ORIGINS_BYTES))
                 places = origins.in_project(project.origins if project else {})
                 self._bundles[digest] = _part(ascii((origins.contents, sorted(places.items()))))
