@@ -173,6 +173,17 @@ class Columns(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     literal_braces: bool = False  #: only `{}` is replaced
 
 
+class Script(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
+    """A script that is sent with its job. The host writes it, and the file that starts it (agent/scripts/)."""
+
+    name: str  #: of its file, with which the job's command begins
+    text: Payload = Payload()  #: the bytes of that file
+    path: str = ""  #: the absolute path of the original; empty if it was no file
+    place: str = ""  #: its path in the snapshot of the job's project; empty if it lies outside
+    beside: str = "."  #: the way from the working directory to the modules that were beside it
+    packages: tuple[str, ...] = ()  #: what each task first installs with pip; the web page cannot lock an environment
+
+
 class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
     """The specification of a job; stored once a job, not for each task.
 
@@ -401,7 +412,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     #: empty = Bash, or `sh` where there is none; `strict` = the same under `-e -o pipefail`. Beside `argv`, the shell
     #: finds exported functions.
     shell: Literal["", "/bin/sh", "bash", "strict"] = ""
-    script: bool = False  #: the command's first word names a script that was sent among the `inputs`
+    #: what the command's first word names; True = a script that a client up to 0.7 has put among the `inputs`
+    script: Script | bool = False
     columns: Columns | None = None  #: None = a task's argument is one value, and only `{}` stands for it
     attachments: Attached | None = None  #: what `function_pickle` refers to; None = not stated
     unset_env: tuple[str, ...] = ()  #: variables that functions do not inherit from their host
@@ -467,11 +479,16 @@ def has_staged_files(spec: JobSpec) -> bool:
     """Returns whether the scratch directory of each task is prepared for it, instead of being empty."""
     if spec.inputs is not None or spec.checkpoint or spec.data or takes_job_outputs(spec):
         return True
-    if spec.each_file is not None and spec.each_file.paths:
+    if spec.script or (spec.each_file is not None and spec.each_file.paths):
         return True
     # Function calls without outputs share their worker's copy of the project's source, so that they stay fast.
     has_project_files = spec.project is not None and spec.project.source is not None
     return has_project_files and (spec.kind == "command" or bool(spec.outputs))
+
+
+def script_of(spec: JobSpec) -> Script | None:
+    """Returns the script of a job, unless it has none or has it among its inputs."""
+    return spec.script if isinstance(spec.script, Script) else None
 
 
 def takes_job_outputs(spec: JobSpec) -> bool:
