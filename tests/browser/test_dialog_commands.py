@@ -126,7 +126,6 @@ def next_job(lab: Bench) -> Callable[[], object]:
         if lab.call("GET", "/v1/jobs/last")["id"] < job:
             return None
         view = lab.call("GET", f"/v1/jobs/{job}?until=final&wait=80s")
-        del view["asked"]["inputs_bytes"]  # The page and `depalmactl` start a script in their own ways.
         with lab.cluster.client() as client:
             output = client.job(job).logs()
         return [output, *(view[key] for key in ("state", "name", "user", "tags", "priority", "asked", "tasks"))]

@@ -117,8 +117,8 @@ def test_a_pasted_script_is_shown_and_edited(page: Page) -> None:
         dialog = opened(page, "Run again")
         expect(dialog.get_by_label("Script", exact=True)).to_have_value(script)
         assert "pasted-script" not in dialog.inner_text()
-        filled(dialog, {"Script": "#!/bin/sh\ntrue"})
-        expect(dialog.get_by_role("alert")).to_contain_text("Script: a copy keeps the #! line")
+        filled(dialog, {"Script": "#!/bin/sh\n#SBATCH -c 2\ntrue"})
+        expect(dialog.get_by_role("alert")).to_contain_text("Script: its #SBATCH and #DEPALMA lines")
         script = script.replace(f"{number - 1})", f"{number})")
 
         submitted(filled(dialog, {"Script": script}))

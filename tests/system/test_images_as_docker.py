@@ -722,14 +722,11 @@ def test_a_script_that_is_named_again_keeps_the_choice_of_entry_point_unless_it_
     assert ctl("run", "--like", "last", *options, "job.sh").stdout == f"{runs}\n"
 
 
-def test_a_copy_does_not_keep_the_python_of_its_stored_script_in_silence(ctl, image, tmp_path):
-    archive = image()
+def test_the_script_of_a_copy_gets_the_python_of_the_copy(ctl, image, tmp_path):
     (tmp_path / "train.py").write_text("#!/usr/bin/python3\n")
     ctl("submit", "--hold", "train.py")
-    assert "name the script again" in ctl("submit", "--like", "last", "--image", archive, code=5).stderr
-    ctl("submit", "--hold", "--like", "last", "--image", archive, "train.py")
-    assert "name the script again" in ctl("submit", "--like", "last", "--python", "/bin/solver", code=5).stderr
-    done = ctl("run", "--like", "last", "--python", "/bin/solver", "train.py")
+    ctl("submit", "--hold", "--like", "last", "--image", image())
+    done = ctl("run", "--like", "last", "--python", "/bin/solver")
     assert (done.stdout, "interpreter" in done.stderr) == ("system\n", False)
 
 

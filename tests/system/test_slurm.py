@@ -17,7 +17,7 @@ from click.testing import CliRunner
 
 from depalma.client.connecting.login import login_name
 from depalma.ctl.main import cli
-from depalma.ctl.slurm import task_ids
+from depalma.model.submission import slurm_task_ids
 from tests.system.calm import START_S, STEADY
 
 DOCS = Path(__file__).parents[2] / "docs"
@@ -84,6 +84,28 @@ def test_a_large_python_script_spawns_itself(call):
     job = call("submit --wait - 'a b' {}", script).stdout.strip()
     assert call(f"logs {job}").stdout == f"49 {len(script)} ['a b', '{{}}']\n"
     assert call(f"squeue -h -t all -j {job} -o %o").stdout == "script a b {}\n"
+
+
+def test_each_task_of_an_array_has_its_index_under_slurms_name(call):
+    Path("job.sh").write_text('#!/bin/bash\ntouch "fold-${SLURM_ARRAY_TASK_ID-none}"\n')
+    for options in ("--array 1,2,7", ""):
+        call(f"submit --wait {options} job.sh")
+    assert sorted(glob("fold-*")) == ["fold-1", "fold-2", "fold-7", "fold-none"]
+
+
+def test_a_copy_runs_a_slurm_script_with_other_cpus_and_another_array(call):
+    call("sbatch -W -c 1 -a 1,3 -o %a.out --wrap 'srun printenv SLURM_CPUS_PER_TASK SLURM_ARRAY_TASK_ID'")
+    call("submit --wait --like last --cpus 2 --array 4,6")
+    assert [lines_of(f"{index}.out") for index in (3, 6)] == [["1", "3"], ["2", "6"]]
+
+
+def test_a_script_that_is_edited_while_it_waits_writes_under_its_own_name(call):
+    Path("fit.py").write_text("from pathlib import Path\nPath(__file__).with_suffix('.csv').write_text('sent')\n")
+    job = call("submit --hold fit.py").stdout.strip()
+    Path("fit.py").write_text("raise SystemExit('edited')")
+    call(f"release {job}")
+    call(f"wait {job}")
+    assert (sorted(os.listdir()), lines_of("fit.csv")) == (["fit.csv", "fit.py"], ["sent"])
 
 
 def test_pipes_functions_and_srun_from_a_shell(bash):
@@ -194,16 +216,16 @@ def test_an_array_with_gaps_from_submission_to_accounting(call):
     job = result.stdout.strip()
     assert result.stderr == ""
     Path("job.sh").write_text("edited while it waits")
-    call(f"scancel {task_ids.encode(int(job), 11)}")
+    call(f"scancel {slurm_task_ids.encode(int(job), 11)}")
     assert call("squeue -hp short -o '%i %l %C %m'").stdout == f"{job}_[2-3,10] 1:00:00 2 400M\n"
     call(f"release {job}")
     call(f"wait {job}", code=1)
-    own = task_ids.encode(int(job), 10)
+    own = slurm_task_ids.encode(int(job), 10)
     assert Path(f"logs/gaps.010.{own}").read_text() == f"{Path.cwd()} exported unset 200\n{own} 4 11\n"
     assert call(f"sacct -nXP -j {job} -o jobid,state,exitcode").stdout.split() == [
         f"{job}_2|COMPLETED|0:0", f"{job}_3|FAILED|1:0", f"{job}_10|COMPLETED|0:0", f"{job}_11|CANCELLED|0:0",
     ]  # fmt: skip
-    assert f"logs/gaps.003.{task_ids.encode(int(job), 3)}" in call(f"show {job}").stdout
+    assert f"logs/gaps.003.{slurm_task_ids.encode(int(job), 3)}" in call(f"show {job}").stdout
 
 
 def test_what_nextflow_and_snakemake_ask(call, wait_until):
@@ -353,8 +375,10 @@ def test_sbatch_waits_with_the_exit_codes_of_slurm(call):
 def test_an_id_that_has_come_round_never_cancels_by_guessing(call):
     array = "sbatch --parsable -H -a 200000-200001 --wrap true"
     older = int(call(array).stdout)
-    own = task_ids.encode(older, 200_000)
-    between = {f"j{number}": {"command": "true", "hold": True} for number in range(task_ids.decode(own).period - 1)}
+    own = slurm_task_ids.encode(older, 200_000)
+    between = {
+        f"j{number}": {"command": "true", "hold": True} for number in range(slurm_task_ids.decode(own).period - 1)
+    }
     Path("graph").write_text(yaml.safe_dump({"jobs": between}))
     call("submit -f graph")
     newer = int(call(array).stdout)

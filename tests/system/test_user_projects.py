@@ -372,21 +372,21 @@ def test_a_copy_finds_its_script_in_the_snapshot_from_any_directory(root, monkey
     assert run(f"--project {root} {root}/tools/fit.py") == "tools error utf8"
 
 
-def test_the_advice_for_edits_names_the_directory_of_the_script_and_its_inputs(root):
+def test_the_advice_for_edits_names_the_directory_of_the_script(root):
     write(root, {"tools/fit.py": ""})
     job = int(call("submit --hold --project . --input rate.txt tools/fit.py -n 1").stdout)
     write(root, {"tools/fit.py": "edited"})
-    assert "--input ... tools/fit.py -n 1" in call(f"submit --hold --like {job}").stderr
+    assert "--project . tools/fit.py -n 1" in call(f"submit --hold --like {job}").stderr
     write(root, {"fit.py": "another"})
     assert " .../fit.py -n 1" in call(f"submit --hold --like {job}").stderr
 
 
-def test_a_copy_is_refused_if_its_new_script_would_replace_its_inputs(root):
-    write(root, {"app.py": "", "own.py": "#DEPALMA --input rate.txt\n"})
+def test_a_copy_replaces_its_script_and_its_inputs_each_by_itself(root):
+    write(root, {"app.py": "print(open('rate.txt').read())", "rate.txt": "1"})
     job = int(call("submit --hold --input rate.txt app.py").stdout)
-    assert "such as rate.txt" in call(f"submit --hold --like {job} app.py", code=2).stderr
-    for words in ("", "--input rate.txt app.py", "own.py"):
-        assert "rate.txt" not in call(f"submit --hold --like {job} {words}").stderr
+    write(root, {"app.py": "print('edited', open('rate.txt').read())", "rate.txt": "2"})
+    assert run(f"--like {job} app.py") == "edited 1"
+    assert run(f"--like {job} --input rate.txt") == "2"
 
 
 def test_an_edit_of_the_metadata_of_a_fetched_script_in_a_subdirectory_is_refused(root, tmp_path, monkeypatch):

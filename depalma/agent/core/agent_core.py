@@ -34,6 +34,7 @@ from depalma.agent.core.owner_rules import OWNER
 from depalma.agent.core.preparation import Preparation
 from depalma.agent.core.slot_executors import SlotExecutors
 from depalma.model import AttemptRef, HostFacts, Report
+from depalma.model.jobs import script_of
 from depalma.model.protocols.agents import (
     Assign,
     CodeLog,
@@ -206,6 +207,7 @@ class AgentCore:
             or digest in a.argument.attached
             or digest in a.argument.user_code
             or (a.job.spec.inputs is not None and digest == a.job.spec.inputs.digest)
+            or ((script := script_of(a.job.spec)) is not None and digest == script.text.digest)
             for a in self.attempts.values()
         )
 

@@ -20,7 +20,7 @@ from depalma.model.attempts.shell_variables import FEW_PROCESSES, MOST_OF_FEW
 from depalma.model.data.submit_directory import BY_HOST, SUBMIT_DIR, SUBMIT_DIR_ID, SUBMIT_UMASK, may_run_at_caller
 from depalma.model.software.images import HOST_CWD, REQUIRED_CWD
 from depalma.model.submission.reuse import hides_position
-from depalma.model.submission.slurm_scripts import SCRIPT_PATH
+from depalma.model.submission.slurm_scripts import SCRIPT_PATH, array_index, tells_array_index
 
 #: Names the agent's Python, with which scontrol and scancel run inside a Slurm script.
 AGENT_PYTHON = "DEPALMA_PYTHON"
@@ -73,6 +73,8 @@ class Basics(Feature):
             facts[HIDES_POSITION] = "1"
             plan.attempt_variables.append((Source.TASK, lambda one: {TASK_ID: f"{one.ref[0]}.{one.ref[1]}"}))
         variables.set(Source.TASK, facts)
+        if tells_array_index(spec):
+            plan.attempt_variables.append((Source.TASK, _of_array))
         if spec.slurm_script is not None:
             plan.attempt_variables.append((Source.TASK, _of_slurm_script))
             if "PATH" in spec.slurm_script.exported and spec.image is None:  # The host's own programs are still found.
@@ -105,6 +107,11 @@ def _of_directory(spec: JobSpec, scratch: str) -> dict[str, str]:
     return variables
 
 
+def _of_array(attempt: LocalAttempt) -> dict[str, str]:
+    """Returns the index under Slurm's name too. A script from there would otherwise run all tasks with an empty one."""
+    return {"SLURM_ARRAY_TASK_ID": str(array_index(attempt.job.spec, attempt.ref[1]))}
+
+
 def _of_slurm_script(attempt: LocalAttempt) -> dict[str, str]:
-    """Returns what ctl/slurm/on_host/job.sh needs to count restarts: an attempt that never began is none."""
+    """Returns what agent/scripts/on_host/job.sh needs to count restarts: an attempt that never began is none."""
     return {"SLURM_DEPALMA_RETURNED": str(attempt.argument.returned_attempts)}

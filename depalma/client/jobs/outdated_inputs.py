@@ -1,7 +1,7 @@
 """Tells the user that `retry` or a copy runs with inputs which have been edited since they were sent.
 
 A job does not know where its inputs came from. So the machine that sends them notes that in its cache, under the
-digest of their archive. A note that is missing costs only this hint.
+digest of their archive, or of the script. A note that is missing costs only this hint.
 """
 
 from __future__ import annotations
@@ -56,18 +56,13 @@ def note_inputs(digest: str, inputs: Mapping[str, str], stamps: Mapping[str, str
     """Notes the inputs of an archive: their absolute paths by what was typed, and their `stamps_of` before packing."""
     with contextlib.suppress(OSError):
         _write(digest, _Note(os.getcwd(), dict(inputs), "", dict(stamps)))
-        if digest.endswith("00"):  # One submission in 256 clears up.
-            for old in _file_of(digest).parent.iterdir():
-                if old.stat().st_mtime < time.time() - _KEPT_S:
-                    old.unlink()
 
 
 def note_script(digest: str, script: Path) -> None:
-    """Adds the script that was sent in an archive to its note."""
-    if note := _read(digest):
-        path = os.path.abspath(script)
-        with contextlib.suppress(OSError):
-            _write(digest, note._replace(script=path, stamps=note.stamps | stamps_of([path])))
+    """Notes the file of a script whose text has this digest."""
+    path = os.path.abspath(script)
+    with contextlib.suppress(OSError):
+        _write(digest, _Note(os.getcwd(), {}, path, stamps_of([path])))
 
 
 def notes_on_inputs(jobs: Sequence[int]) -> ApiCall[list[str]]:
@@ -76,7 +71,9 @@ def notes_on_inputs(jobs: Sequence[int]) -> ApiCall[list[str]]:
     with contextlib.suppress(DepalmaError, OSError):  # The jobs run already, so this must not fail the call.
         for job_id in jobs[:_CHECKED_JOBS]:
             directories = yield from job_reports.directories_unless_refused(job_id)
-            for digest in (directories["inputs_digest"], directories["own_files_digest"]) if directories else ():
+            if not directories:
+                continue
+            for digest in directories["inputs_digest"], directories["own_files_digest"], directories["script_digest"]:
                 if digest and digest not in sentences and (note := _read(digest)):
                     sentences[digest] = _sentence((yield from job_routes.job(job_id)), note)
     return list(filter(None, sentences.values()))
@@ -93,12 +90,13 @@ def _sentence(job: JobViewJson, note: _Note) -> str:
     if job["kind"] == "command" and (note.inputs or note.script):  # A copy cannot replace the files of `--input {}`.
         words = ["--like", str(job["id"]), *(word for typed in note.inputs for word in ("--input", typed))]
         how = f"depalmactl submit {shlex.join(words)}"
-        if note.script:  # It is replaced together with the inputs. The command line begins with its name.
+        if note.script:  # The command line begins with its name.
             place = os.path.relpath(os.path.dirname(note.script), note.directory)
             how += f" {'' if place == '.' else shlex.quote(place) + '/'}{job['command_line']}"
         if note.directory != os.getcwd():
             how = f"cd {shlex.quote(note.directory)} && {how}"
-    return f"job {job['id']} has its inputs as they were sent, and they have changed ({files}); for your edits: {how}"
+    what = "script as it was sent, and it has" if note.script else "inputs as they were sent, and they have"
+    return f"job {job['id']} has its {what} changed ({files}); for your edits: {how}"
 
 
 def _file_of(digest: str) -> Path:
@@ -110,6 +108,10 @@ def _write(digest: str, note: _Note) -> None:
     file = _file_of(digest)
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     file.write_text(json.dumps(note))  # Unlike msgspec, `json` can hold names that are not UTF-8.
+    if digest.endswith("00"):  # One submission in 256 clears up.
+        for old in file.parent.iterdir():
+            if old.stat().st_mtime < time.time() - _KEPT_S:
+                old.unlink()
 
 
 def _read(digest: str) -> _Note | None:

@@ -28,7 +28,7 @@ def runs_here(spec: JobSpec, *, needs_scratch: bool) -> bool:
     if needs_scratch or needs_other_directory(spec):
         return False
     program = "".join(spec.argv[:1] or spec.line.replace(";", " ").split()[:1])
-    return spec.script or ("/" in program and not program.startswith("/") and os.path.isfile(program))
+    return bool(spec.script) or ("/" in program and not program.startswith("/") and os.path.isfile(program))
 
 
 def current() -> SubmitDirectory | None:

@@ -21,7 +21,7 @@ from depalma.errors import ArchiveError
 from depalma.model.data.digests import is_chunked
 from depalma.model.data.manifests import Chunk, Manifest
 from depalma.model.data.path_claims import OWN_DIRECTORY
-from depalma.model.jobs import JobSpec, Payload, Project
+from depalma.model.jobs import JobSpec, Payload, Project, Script
 from depalma.model.software.projects import (
     FETCHED_FILES,
     FETCHED_LOCK,
@@ -64,8 +64,10 @@ class CodeArchive:
         try:
             if spec.script and not with_script:
                 self._texts["SCRIPT-NOT-INCLUDED.txt"] = (_WITHHELD, 0o644)
+            elif isinstance(spec.script, Script):
+                script = self._add_script(spec.script.name, self._open(spec.script.text).read())
             elif spec.script and spec.inputs:
-                script = self._add_script(spec.inputs)
+                script = self._add_script(*self._script_among(spec.inputs))
             if project.environment:
                 self._add_lock(job, project, project.environment, script)
         except (tarfile.TarError, msgspec.DecodeError, ValueError, TypeError, AttributeError) as error:
@@ -104,12 +106,11 @@ class CodeArchive:
             pieces = [self._store.plain(payload.digest) if payload.digest else payload.inline]
         return io.BufferedReader(_PieceReader(pieces))
 
-    def _add_script(self, inputs: Payload) -> str:
+    def _add_script(self, name: str, text: bytes) -> str:
         """Adds the job's script to the archive, unless the project snapshot has an equal file. Returns its path there.
 
         The script's name gets the prefix `submitted-` if the project snapshot has something else of that name.
         """
-        name, text = self._script_among(inputs)
         self._script_metadata = inline_metadata(text)
         taken = set()
         if self._source:
@@ -126,7 +127,7 @@ class CodeArchive:
         return place
 
     def _script_among(self, inputs: Payload) -> tuple[str, bytes]:
-        """Returns the name and the contents of the job's script, from the archive of its inputs.
+        """Returns the name and the contents of a script that a client up to 0.7 has put among the inputs.
 
         The file that starts the script is not taken, because it may have values of the job's variables.
         """

@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from depalma.client.routes.json_types import HostViewJson, JobViewJson, SlurmSettingsJson, TaskViewJson
 
 #: The partition of all hosts, and of jobs that name none.
-DEFAULT_PARTITION = "all"
 UNFINISHED = "held,blocked,queued,assigned,running,suspended"
 #: An id that has come round more often than this since its task was submitted is not found any more.
 _MOST_ROUNDS = 100

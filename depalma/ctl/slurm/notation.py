@@ -7,8 +7,8 @@ import textwrap
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from depalma.ctl.slurm import task_ids
 from depalma.model import MAX_TASKS
+from depalma.model.submission import slurm_task_ids
 from depalma.model.submission.slurm_arrays import ARRAY_TAG, NOT_AN_ARRAY, parse_indices
 from depalma.model.text.quantities import Ambiguous, parse_duration, parse_size
 
@@ -66,7 +66,7 @@ class JobId(NamedTuple):
 
     job: int
     indices: Sequence[int] | None  #: None for the whole job
-    period: int = 0  #: as in `task_ids.Task`
+    period: int = 0  #: as in `slurm_task_ids.Task`
 
 
 def parse_job_id(text: str) -> JobId:
@@ -74,7 +74,7 @@ def parse_job_id(text: str) -> JobId:
     match = re.fullmatch(r"([1-9][0-9]{0,17})(?:_\*|_(.+))?", text)
     if not match:
         raise ValueError(f"Invalid job id {text!r} (such as 42, 42_7 or 42_[1-3])")
-    task = task_ids.decode(int(match[1]))
+    task = slurm_task_ids.decode(int(match[1]))
     if task is not None:
         return JobId(task.job, [task.array_index], task.period)
     return JobId(int(match[1]), parse_array(match[2]).indices if match[2] else None)

@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING
 
 from depalma.client.routes import job_reports
 from depalma.ctl.render.working_directories import directories_of
-from depalma.ctl.slurm import notation, task_ids
+from depalma.ctl.slurm import notation
 from depalma.ctl.slurm.filters import FILTERS, Filters
 from depalma.ctl.slurm.host_lists import entries, parse_hosts
-from depalma.ctl.slurm.lab import DEFAULT_PARTITION, UNFINISHED, Lab
+from depalma.ctl.slurm.lab import UNFINISHED, Lab
 from depalma.ctl.slurm.notation import clock_text, size_text
-from depalma.model.submission import slurm_arrays
+from depalma.model.submission import slurm_arrays, slurm_task_ids
 from depalma.model.submission.shell_lines import split_words
-from depalma.model.submission.slurm_scripts import own_script, script_path
+from depalma.model.submission.slurm_scripts import DEFAULT_PARTITION, own_script, script_path
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobDirectoriesJson, JobUsageJson, JobViewJson, TaskViewJson
@@ -105,6 +105,8 @@ class Job:
         for number, start in enumerate(range(0, len(tasks), self.nodes)):
             members = tasks[start : start + self.nodes]
             untagged = tasks[0]["index"] + number if len(tasks) > self.nodes else None
+            listed = members[0].get("array_index")  # The copy with another array lists its indices itself.
+            untagged = untagged if listed is None else listed
             # The first member runs the script. Only the failure of another one says more about the job.
             # A rank that is killed for a limit makes the script fail too, so the limit is the cause.
             telling = min(members, key=lambda task: (task["state"] not in _FAILURES, not task["error_code"]))
@@ -195,7 +197,7 @@ Field = Callable[[Row], object]
 FIELDS: dict[str, Field] = {
     "id": lambda row: f"{row.job.id}_{row.indices}" if row.indices else row.job.id,
     "raw": lambda row: (
-        row.job.id if row.index is None or "[" in row.indices else task_ids.encode(row.job.id, row.index)
+        row.job.id if row.index is None or "[" in row.indices else slurm_task_ids.encode(row.job.id, row.index)
     ),
     "name": lambda row: row.job.view["name"],
     "user": lambda row: row.job.view["user"],

@@ -14,9 +14,10 @@ import click
 from depalma.ctl.slurm import columns
 from depalma.ctl.slurm.columns import Column
 from depalma.ctl.slurm.host_lists import parse_hosts
-from depalma.ctl.slurm.lab import DEFAULT_PARTITION, Lab
+from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import OptionTable
 from depalma.ctl.slurm.rows import moment_text
+from depalma.model.submission.slurm_scripts import DEFAULT_PARTITION
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import HostViewJson

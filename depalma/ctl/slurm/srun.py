@@ -13,15 +13,17 @@ from depalma.ctl.commands.submission.run import attend
 from depalma.ctl.interruptions import attending
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SRUN, STREAM_OPTIONS, is_file_of_srun, streams_of_srun
-from depalma.ctl.slurm.outside_image import IN_SUBMIT_DIRECTORY, outside_image, start_of, stream_word
-from depalma.ctl.slurm.prologue import LOAD_EXEC, LOAD_FUNCTIONS
+from depalma.ctl.slurm.outside_image import IN_SUBMIT_DIRECTORY, host_files, outside_image, start_of
 from depalma.ctl.slurm.sbatch import job_of
 from depalma.ctl.spec.job_options import stored
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.spec.script import Script
 from depalma.model.attempts.shell_variables import EXEC
+from depalma.model.submission.slurm_scripts import LOAD_FUNCTIONS, stream_word
 
 OPTIONS = SRUN
+#: Defines `EXEC`.
+_LOAD_EXEC = '. "$DEPALMA_SCRATCH/.depalma/slurm/exec.sh"'
 _OF_THE_STEP = ("label", "output", "error", "input", "open-mode", "mpi", "kill-on-bad-exit", "unbuffered")
 _ASK_FOR_GPUS = frozenset({"gpus", "gpus-per-node", "gpus-per-task", "gres"})
 _DIRECTORY_MISSING = "srun: error: the host lacks your directory; give the files of the streams by absolute paths"
@@ -71,14 +73,14 @@ def _step_line(options: dict[str, str]) -> str:
     }
     files = [name for name in STREAM_OPTIONS if is_file_of_srun(options.get(name, ""))]
     streams = files if "container-image" in options else []
-    start = options.get("chdir") or IN_SUBMIT_DIRECTORY
+    outside = host_files(options, options.get("chdir") or IN_SUBMIT_DIRECTORY) if streams else {}
     for name in streams:
-        words[name] = f"--{name}={stream_word(name, options[name], options, start)}"
+        words[name] = f"--{name}={stream_word(name, os.path.expanduser(options[name]), outside.get(name))}"
     srun = f"{EXEC} srun"
     if "chdir" in options and streams_of_srun(options, os.getcwd()):
         check = f"[ -d {shlex.quote(os.getcwd())} ] || {{ echo {shlex.quote(_DIRECTORY_MISSING)} >&2; exit 1; }}"
         srun = f'{check}; cd "$SLURM_SUBMIT_DIR" && {EXEC} srun --chdir="$OLDPWD"'
-    line = f'{LOAD_EXEC}; {srun} --export=ALL {" ".join(words.values())} -- "$@"'
+    line = f'{_LOAD_EXEC}; {srun} --export=ALL {" ".join(words.values())} -- "$@"'
     return f"{LOAD_FUNCTIONS}; {line}" if streams else line
 
 

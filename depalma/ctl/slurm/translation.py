@@ -9,7 +9,7 @@ effect; or it is an error. Errors carry the option's line, so that the user lear
 `slurm` has the first say on any option. The amounts for a host depend on the number of nodes, so `_choose_nodes` works
 them out for each candidate number until enough hosts fit.
 
-The translation happens in the client and yields an ordinary command job, so the daemons need to know nothing of Slurm.
+The translation happens in the client and yields an ordinary command job. Its host writes the prologue (agent/scripts/).
 """
 
 from __future__ import annotations
@@ -26,9 +26,10 @@ from depalma.ctl.slurm import notation
 from depalma.ctl.slurm.host_lists import parse_hosts
 from depalma.ctl.slurm.lab import UNFINISHED, Lab
 from depalma.ctl.slurm.options import REFUSED, STREAM_OPTIONS
-from depalma.ctl.slurm.steps.layout import distribution_of
 from depalma.model.attempts.signals import WARNING_SIGNALS, signal_named
+from depalma.model.data.job_paths import SlurmSignal
 from depalma.model.submission import slurm_arrays
+from depalma.model.submission.slurm_layout import distribution_of
 from depalma.model.text import saved_text
 from depalma.model.text.quantities import parse_size
 from depalma.model.text.times import parse_moment
@@ -72,14 +73,6 @@ class Given(NamedTuple):
 
     line: int
     value: str
-
-
-class Signal(NamedTuple):
-    """The value of --signal."""
-
-    is_for_script: bool  #: `B:`; otherwise it is for the steps
-    name: str
-    before_s: int
 
 
 def add_options(given: dict[str, Given], line: int, values: Mapping[str, str]) -> None:
@@ -141,6 +134,11 @@ class Translation:
     def passes_on_limits(self) -> bool:
         """Whether the script gets ulimits of its submitter."""
         return self.values.get("propagate", "").upper() != "NONE"
+
+    @property
+    def gpus(self) -> float:
+        """The GPUs that the options ask of each host."""
+        return self._needs.get("gpus", 0)
 
     def remembered_tags(self) -> list[str]:
         """Returns the tags from which Slurm's commands learn what the job asked for."""
@@ -492,12 +490,12 @@ def _moment(text: str) -> float:
     return parse_moment(_MOMENTS.get(text.lower(), text), time.time())
 
 
-def _signal(text: str) -> Signal:
+def _signal(text: str) -> SlurmSignal:
     """Parses --signal, `[B:]SIGNAL[@SECONDS]`. The time defaults to 60 s, and Slurm's prefix `R:` is ignored."""
     match = re.fullmatch(rf"(?:([RB]{{1,2}}):)?(?:SIG)?({_SIGNALS})(?:@([0-9]{{1,5}}))?", text.upper())
     if not match:
         raise ValueError("not a signal and its time (such as USR1@120 or B:TERM)")
-    return Signal("B" in (match[1] or ""), match[2], int(match[3] or 60))
+    return SlurmSignal("B" in (match[1] or ""), match[2], int(match[3] or 60))
 
 
 def _generic_resources(text: str, prefix: str) -> list[tuple[str, str, float]]:

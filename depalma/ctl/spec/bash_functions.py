@@ -15,18 +15,18 @@ _OURS = "$DEPALMA_SCRATCH/.depalma/"
 def exported_functions(environ: Mapping[str, str]) -> dict[str, str]:
     """Returns the variables that hold the exported functions."""
     wanted = ("BASH_FUNC_", *(_OF_MODULES if "BASH_FUNC_module%%" in environ else ()))
-    return {name: value for name, value in environ.items() if name.startswith(wanted) and _OURS not in value}
+    found = {name: value for name, value in environ.items() if name.startswith(wanted) and _OURS not in value}
+    return {name: value for name, value in found.items() if not re.search("[\ud800-\udfff]", value)}  # only UTF-8
 
 
 def with_functions(spec: dict[str, Any], environ: Mapping[str, str]) -> dict[str, Any]:
     """Returns the spec with the exported functions, and with Bash if its program is one of them.
 
-    An image gets none, since those of a system, such as `which`, are made for that system's programs. A script gets
-    them by its start file (script_files.py).
+    An image gets none, since those of a system, such as `which`, are made for that system's programs. A Slurm script
+    gets them by its --export.
     """
-    found = {} if spec.get("script") or spec.get("image") else exported_functions(environ)
-    functions = {name: body for name, body in found.items() if not re.search("[\ud800-\udfff]", body)}  # only UTF-8
+    functions = {} if spec.get("slurm_script") or spec.get("image") else exported_functions(environ)
     if not functions:
         return spec
-    is_function = "argv" in spec and f"BASH_FUNC_{spec['argv'][0]}%%" in functions
+    is_function = "argv" in spec and not spec.get("script") and f"BASH_FUNC_{spec['argv'][0]}%%" in functions
     return spec | {"env": functions | spec.get("env", {})} | ({"shell": "bash"} if is_function else {})

@@ -12,11 +12,11 @@ import click
 
 from depalma.ctl.command import ARGUMENTS
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.interpreters import BY_SUFFIX
 from depalma.ctl.spec.job_options import build_spec, spare_input_jobs, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of
 from depalma.ctl.spec.project_options import image_of, pinned_data, project_of
 from depalma.model.submission.job_names import default_name
+from depalma.model.submission.scripts import BY_SUFFIX, ScriptError
 from depalma.model.submission.shell_lines import SHELL_CHARACTERS, is_argument, is_several_arguments
 from depalma.model.text import saved_text
 
@@ -97,7 +97,6 @@ def job_spec(
     session: CliSession = ctx.obj
     fields, name = fields or command.fields(), name or command.name
     if command.script:
-        from depalma.ctl.spec.script import ScriptError
         from depalma.ctl.spec.script_job import script_spec
 
         try:
@@ -148,7 +147,7 @@ def _is_only_here(name: str) -> bool:
 
 def _read_script(ctx: click.Context, name: str) -> Script:
     """Reads a job script from a file or stdin (`-`), with its directives. Errors: click.UsageError, OSError."""
-    from depalma.ctl.spec.script import Script, ScriptError  # with Slurm's options, which most commands never need
+    from depalma.ctl.spec.script import Script  # with Slurm's options, which most commands never need
 
     try:
         if name == ctx.params["stdin"] == "-":

@@ -18,7 +18,6 @@ class EarlierJob(NamedTuple):
     image: Image | None = None  #: without its platforms, which only the masters know
     skipped_entry_point: bool | None = None  #: None, unless it is known to have run a script in an image
     project: Project | None = None  #: The copy keeps it unless it gets another or none.
-    inputs: tuple[str, ...] = ()  #: the names of its first input files, which are one archive with its script
     cwd: str = ""  #: from which a script has to be found
 
 

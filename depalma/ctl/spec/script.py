@@ -16,13 +16,10 @@ from depalma.common.files import whole_files
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SBATCH, UnknownOption
 from depalma.ctl.slurm.translation import Given, Translation, add_options, at_line
+from depalma.model.submission.scripts import ScriptError, leading_comments
 from depalma.model.text import saved_text
 
 _FOR_SLURM = re.compile("^#SBATCH", re.MULTILINE)
-
-
-class ScriptError(ValueError):
-    """The script cannot be submitted; the message names the lines."""
 
 
 class Directive(NamedTuple):
@@ -35,8 +32,9 @@ class Directive(NamedTuple):
 class Script:
     """A script and its directives. Errors: ScriptError."""
 
-    def __init__(self, text: str, path: Path | None = None, name: str = "script") -> None:
+    def __init__(self, text: str, path: Path | None = None, name: str = "script", saved: bytes = b"") -> None:
         self.text = text
+        self.saved = saved or text.encode(errors="surrogateescape")  #: the bytes of its file
         self.path = path  #: None if it is no file
         self.name = path.name if path else name
         self.for_slurm = bool(_FOR_SLURM.search(text))
@@ -49,14 +47,15 @@ class Script:
     @classmethod
     def read(cls, name: str) -> Script:
         """Reads a file, a pipe or (`-`) stdin. Errors: ScriptError, BadText, OSError."""
-        text = saved_text.decode(whole_files.read_or_stdin(name, whole_files.SCRIPT_BYTES), name)
+        saved = whole_files.read_or_stdin(name, whole_files.SCRIPT_BYTES)
+        text = saved_text.decode(saved, name)
         is_file = name != "-" and Path(name).is_file() and not name.startswith(("/dev/stdin", "/dev/fd/"))
         if not is_file and not text.strip():
             raise ScriptError("the script is empty")
-        return cls(text, Path(name) if is_file else None)
+        return cls(text, Path(name) if is_file else None, saved=saved)
 
     def fields(self, arguments: Iterable[str]) -> dict[str, Any]:
-        """Returns the fields of a job that runs this script with these arguments."""
+        """Returns the fields of a job that runs this script with these arguments. `script_spec` adds its text."""
         return {"argv": [self.name, *arguments], "script": True}
 
     def directives(self, lab: Lab, *, may_span: bool = True) -> list[Directive]:
@@ -79,10 +78,7 @@ class Script:
     def _read_lines(self) -> None:
         """Collects the directives before the first command. As in Slurm, later and indented ones are comments."""
         errors, known = [], ""
-        for number, line in enumerate(saved_text.lines(self.text), 1):
-            line = line.replace("\xa0", " ")  # as copied from a web page
-            if line.strip() and not line.lstrip().startswith("#"):
-                break
+        for number, line in enumerate(leading_comments(self.text), 1):
             try:
                 self._read_directive(number, line)
             except ValueError as error:

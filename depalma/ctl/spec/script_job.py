@@ -3,23 +3,22 @@
 from __future__ import annotations
 
 import os
+import posixpath
 import re
-import shlex
-import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import click
+import msgspec
 from msgspec.structs import replace
 
-from depalma.client.submission.job_inputs import split_inputs
+from depalma.client.routes import blobs
 from depalma.ctl.session import CliSession
-from depalma.ctl.slurm.bundle import write_bundle
 from depalma.ctl.slurm.lab import Lab
-from depalma.ctl.slurm.outside_image import outside_image, start_of
-from depalma.ctl.slurm.prologue import exported, prologue, variables
+from depalma.ctl.slurm.submitter import slurm_fields
 from depalma.ctl.slurm.translation import at_line
+from depalma.ctl.spec.bash_functions import with_functions
 from depalma.ctl.spec.earlier_job import earlier_job
 from depalma.ctl.spec.job_options import build_spec, spare_input_jobs, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of, parse_options
@@ -28,10 +27,11 @@ from depalma.ctl.spec.project_options import (
     pinned_data,
     project_of,
 )
-from depalma.ctl.spec.script import Directive, Script, ScriptError
-from depalma.ctl.spec.script_files import is_for_uv, is_python, write_files
+from depalma.ctl.spec.script import Directive, Script
+from depalma.model import jobs
 from depalma.model.jobs import Project
 from depalma.model.software.images import Image
+from depalma.model.submission.scripts import ScriptError, interpreter_of, is_python, with_python
 from depalma.model.submission.slurm_arrays import ARRAY_TAG
 
 
@@ -53,7 +53,8 @@ def script_spec(
     for name in ("array", "gang"):
         if options.get(name) and name not in ctx.params:
             raise ScriptError(f"it asks for --{name}, which {ctx.command.name} does not have; use submit")
-    python_script = script if is_python(script) or is_for_uv(script) else None
+    interpreter = interpreter_of(script.name, script.text)
+    python_script = script if is_python(interpreter) else None
     spare_input_jobs(session, options)
     data = pinned_data(session, options, upload=upload)
     image = image_of(session, options, python_script, upload=upload, defaults=defaults)
@@ -68,60 +69,62 @@ def script_spec(
             )
     project = project_of(session, options, python_script, upload=upload, defaults=defaults)
     spec = build_spec(session, command, options, default_name=default_name, project=project, image=image, data=data)
-    lines = []
+    if project or earlier.project or image:
+        with_python(interpreter, "python")  # The host would refuse it only later.
     if script.slurm:
         spec["tags"] = [*spec.get("tags", ()), *script.slurm.remembered_tags()]
         if ctx.params.get("array"):  # Our own option has replaced the script's array.
-            script.slurm.array = None
             spec["tags"] = [tag for tag in spec["tags"] if not tag.startswith(ARRAY_TAG)]
         spec = script.slurm.warning_fields(spec.get("timeout_s", 0)) | spec
-        named, others = exported(script.slurm.values, os.environ, image)
-        taken = others | named
-        if odd := [name for name in taken if re.search("[\ud800-\udfff]", taken[name])]:
-            # A spec holds only UTF-8. The values must not go into the start file, which every backup has.
-            export = os.fsencode(shlex.join(["export", *(f"{name}={taken.pop(name)}" for name in odd)]))
-            taken["_d_export"] = re.sub(rb"[\\\x80-\xff]", lambda byte: b"\\0%03o" % byte[0][0], export).decode()
-            lines.append('eval "$(printf %b "${_d_export-}")"; unset _d_export')
-        stated = variables(script.slurm, spec) | spec.get("env", {})
-        spec["env"] = taken | stated
-        spec["slurm_script"] = {"path": _path_of(script), "submit_dir": spec["env"]["SLURM_SUBMIT_DIR"]}
-        spec["slurm_script"]["exported"] = sorted(taken.keys() - named.keys() - stated.keys())
         stdin = script.slurm.values.get("input", "")
         is_here = os.path.isfile(stdin) and (os.path.isabs(stdin) or "chdir" not in script.slurm.values)
         if not options["stdin"] and is_here and "after" not in spec:  # else the host opens it
             options["stdin"] = script.slurm.values.pop("input")
-        if image is not None:
-            spec["outside_image"] = outside_image(script.slurm.values, start_of(spec))
-        lines += prologue(script.slurm, spec)
+        spec |= slurm_fields(script.slurm, spec, script.path, image)
         spec |= script.slurm.gang_fields(spec)
-    if earlier.inputs and not split_inputs(options["inputs"]).paths:
-        lost = f"the job's input files, such as {earlier.inputs[0]}"
-        raise ScriptError(f"a copy that names a script does not inherit {lost}; give --input again")
+    sent = described(script, project or earlier.project, spec.get("cwd") or earlier.cwd)
     if upload:
-        with tempfile.TemporaryDirectory() as directory:
-            around = project or earlier.project
-            if image is not None:  # Its Python replaces the one after #!, as that of a project does.
-                around = replace(around or Project(), interpreter=image.interpreter)
-            write_files(
-                Path(directory), script, lines, around, spec.get("cwd") or earlier.cwd, in_image=image is not None
-            )
-            if script.slurm:
-                write_bundle(Path(directory) / "slurm")
-            inputs = [*options["inputs"], f"{directory}=.depalma"]
-            stage_files(session, options | {"inputs": inputs}, spec)
-        if script.path is not None:
-            from depalma.client.jobs.outdated_inputs import note_script
-
-            note_script(spec["inputs"]["digest"], script.path)
-    return spec
+        stage_files(session, options, spec)
+        sent = replace(sent, text=_uploaded(session, script))
+    return with_functions(spec | {"script": msgspec.to_builtins(sent)}, os.environ)
 
 
-def _path_of(script: Script) -> str:
-    """Returns the path of a script, relative if it lies below the working directory; empty if it is no file."""
+def _uploaded(session: CliSession, script: Script) -> jobs.Payload:
+    """Uploads the text of a script, and notes its file, so that `retry` can tell of later edits."""
+    import hashlib  # It loads OpenSSL, which a plain command does not need.
+
+    from depalma.client.jobs.outdated_inputs import note_script
+
+    digest = hashlib.sha256(script.saved).hexdigest()
+    session.upload(lambda: session.run(blobs.put(digest, script.saved)))
+    if script.path is not None:
+        note_script(digest, script.path)
+    return jobs.Payload(digest=digest, size_bytes=len(script.saved))
+
+
+def described(script: Script, project: Project | None, cwd: str) -> jobs.Script:
+    """Returns the field of a script, without its text. `cwd` is that of the job."""
     if script.path is None:
-        return ""
-    path = script.path.relative_to(Path.cwd()) if script.path.is_relative_to(Path.cwd()) else script.path
-    return path.as_posix().encode(errors="replace").decode()  # A spec holds only UTF-8.
+        return jobs.Script(name=script.name)
+    real, base = script.path.resolve(), Path(os.path.realpath(cwd))
+    beside = Path(os.path.relpath(real.parent, base if real.is_relative_to(base) else Path.cwd())).as_posix()
+    path = str(script.path.absolute()) if os.name == "posix" else ""
+    place = _place_in(project, real) if project and project.source else ""
+    if re.search("[\ud800-\udfff]", path + place + beside):  # A spec holds only UTF-8.
+        raise ScriptError("its path is not UTF-8; rename it, or send it by stdin")
+    return jobs.Script(name=script.name, path=path, place=place, beside=beside)
+
+
+def _place_in(project: Project, script: Path) -> str:
+    """Returns the path of a script from the top of a project; empty if it lies outside.
+
+    Tasks start at the counterpart of the current directory, except outside of the project and for the copy of a job
+    that was submitted elsewhere. A project records only the name of its top, which a package inside it often has too.
+    """
+    starts = [root / project.directory for root in script.parents if root.name == project.name]
+    start = starts[-1] if starts and Path.cwd() not in starts else Path.cwd()
+    place = posixpath.normpath(posixpath.join(project.directory, Path(os.path.relpath(script, start)).as_posix()))
+    return "" if place.startswith("../") else place
 
 
 def _skips_entry_point(script: Script, options: dict[str, Any], image: Image, *, is_new_image: bool) -> bool:

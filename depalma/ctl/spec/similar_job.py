@@ -83,7 +83,6 @@ def _inherited(job: JobViewJson, options: Mapping[str, Any], command: Command | 
         image=msgspec.convert({**image, "platforms": ()}, Image) if image and keeps_image else None,
         skipped_entry_point=image.get("skips_entry_point", False) if image and tells_of_entry_point else None,
         project=msgspec.convert(project, Project) if project and needs_project else None,
-        inputs=tuple(clean(name) for name in asked.get("inputs", ())),
         cwd="" if options["in_scratch"] else asked.get("cwd", ""),
     )
 

@@ -43,8 +43,8 @@ def edited_fields(spec: JobSpec, text: str) -> dict[str, Any]:
 
 def with_script_of(earlier: JobSpec, copy: JobSpec) -> JobSpec:
     """Returns a copy that runs the earlier job's script if its command begins with the name of that."""
-    is_named = earlier.script and first_word(copy) == first_word(earlier)
-    return replace(copy, script=True) if is_named else copy
+    is_named = not copy.script and first_word(copy) == first_word(earlier)
+    return replace(copy, script=earlier.script) if is_named else copy
 
 
 def check_image_command(earlier: JobSpec, copy: JobSpec) -> None:

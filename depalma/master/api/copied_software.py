@@ -13,26 +13,25 @@ from depalma.model.data.job_paths import HostCwd
 from depalma.model.software.images import ANY_PYTHON, IMAGE_PYTHON
 from depalma.model.submission.typed_commands import first_word
 
-_NAME_IT_AGAIN = "name the script again, with any files of --input"
 _SHELL_SUFFIXES = (".sh", ".bash", ".sbatch", ".slurm")
 
 
 def check_software(earlier: JobSpec, copy: JobSpec, changes: Mapping[str, Any]) -> None:
     """Errors: Problem bad_field if the copy would run other code, or another Python, than was asked for."""
-    if copy.script and "inputs" not in changes:
+    if copy.script and not changes.get("script"):
         _check_stored_script(earlier, copy)
     if copy.kind == earlier.kind == "function":
         _check_stored_function(earlier, copy)
 
 
 def _check_stored_script(earlier: JobSpec, copy: JobSpec) -> None:
-    """A script is stored apart from the project, together with its interpreter."""
+    """A script is stored apart from the project. Up to 0.7, it was stored together with its interpreter."""
     source = copy.project and copy.project.source
     if source and source != (earlier.project and earlier.project.source):
-        raise Problem("bad_field", f"the copy would run its stored script, without your edits; {_NAME_IT_AGAIN}")
-    # Only the client has read the script's first line.
-    if _interpreter(copy) != _interpreter(earlier) and not first_word(copy).endswith(_SHELL_SUFFIXES):
-        raise Problem("bad_field", f"the script was stored with its Python; for another one, {_NAME_IT_AGAIN}")
+        raise Problem("bad_field", "the copy would run its stored script, without your edits; name the script again")
+    may_name_python = copy.script is True and not first_word(copy).endswith(_SHELL_SUFFIXES)
+    if may_name_python and _interpreter(copy) != _interpreter(earlier):
+        raise Problem("bad_field", "the script was stored with its Python; for another one, name the script again")
 
 
 def _check_stored_function(earlier: JobSpec, copy: JobSpec) -> None:

@@ -1,8 +1,4 @@
-"""Keeps the copy of a Slurm job consistent with the prologue of its script (ctl/slurm/prologue.py).
-
-The client writes the array, the nodes and more into the prologue, which is stored with the script. So the prologue
-changes only when the script is named again.
-"""
+"""Gives the copy of a job the Slurm options, tags and variables of the script that it will run."""
 
 from __future__ import annotations
 
@@ -15,69 +11,84 @@ from depalma.master.api.problems import Problem
 from depalma.master.state.jobs import Job
 from depalma.model import JobSpec
 from depalma.model.software.images import variables_left_to
-from depalma.model.submission.arrays import indices_of
 from depalma.model.submission.slurm_arrays import ARRAY_TAG, NODES_TAG, TAGGED_OPTIONS
-from depalma.model.submission.slurm_scripts import LIMIT_S
+from depalma.model.submission.slurm_scripts import (
+    OPTIONS_BY_FIELD,
+    array_index,
+    array_indices,
+    tells_array_index,
+    whole_array,
+)
+from depalma.upgrades.slurm_prologues import fitted_to_prologue, without_stored_variables
 
-#: By this variable, the launcher of images knows the task of a Slurm script.
-_SIGN_OF_SLURM = "SLURM_TASKS_PER_NODE"
 #: Begins the tags that the client makes of a script's #SBATCH lines.
 _TAG_PREFIX = "slurm-"
-_CPUS_OF_NODES = ("SLURM_CPUS_ON_NODE", "SLURM_JOB_CPUS_PER_NODE")
-_TASKS = ("SLURM_NTASKS", "SLURM_NPROCS", "SLURM_NTASKS_PER_NODE", "SLURM_DEPALMA_NTASKS")
-#: The variables that a copy does not inherit once it states this field or variable anew.
-_OUTDATED_BY = {
-    "cpus": (*_TASKS, "SLURM_CPUS_PER_TASK"),
-    "SLURM_NTASKS": _TASKS,
-    "memory_bytes": ("SLURM_MEM_PER_NODE", "SLURM_MEM_PER_CPU", "SLURM_MEM_PER_GPU"),
-}
 _ARRAY_FIELDS = frozenset({"count", "first_index", "indices"})
-#: The options that the prologue and the layout of Slurm's tasks depend on, by their fields.
-_STORED = {
-    "cpus": "--cpus", "gpus": "--gpus", "cwd": "--cwd", "stdin": "--stdin", "stdout": "--stdout", "stderr": "--stderr",
-}  # fmt: skip
-_NAME_IT_AGAIN = "name the script again, with any files of --input"
 
 
-def fitted_to_prologue(job: Job, copy: JobSpec, asked: Mapping[str, Any]) -> JobSpec:
-    """Fits the Slurm tags and variables of a job's copy to the script that it will run.
+def fitted_to_slurm(job: Job, copy: JobSpec, asked: Mapping[str, Any]) -> JobSpec:
+    """Fits the copy of a job to its Slurm script. `asked` has the caller's changes. Errors: Problem.
 
-    `asked` has the caller's changes. The copy may get a Slurm script anew, get another command, or keep the stored
-    script. In the last case what is written into the script's prologue cannot change, such as its array.
-
-    Errors: Problem.
+    The copy may get a Slurm script anew, get another command, or keep the stored script.
     """
     earlier, has_new_array = job.spec, not _ARRAY_FIELDS.isdisjoint(asked)
     if asked.get("script") and asked.get("slurm_script"):
-        if not has_new_array and _is_array(earlier) and earlier.arguments is None:
-            why = f"this Slurm script does not state the array or the nodes of job {job.id}"
-            raise Problem("bad_field", f"{why}; add them to it, or give --like {job.id} with --array or --hosts")
-        copy = _with_inherited_options(earlier, _with_new_exports(earlier, copy, asked), asked)
-        if (tasks := earlier.env.get("SLURM_NTASKS", "1")) != "1" and "SLURM_NTASKS" not in copy.env:
-            why = f"job {job.id} has --ntasks={tasks}, which this Slurm script does not state"  # `sbatch -n` may have.
-            raise Problem("bad_field", f"{why}; add the number of the copy's tasks to its #SBATCH lines")
-        return copy
+        copy = _with_new_exports(earlier, without_stored_variables(earlier, copy, asked.get("env", ())), asked)
+        copy = _with_inherited_options(job, copy, asked)
+        return copy if has_new_array else _with_layout_of(job, copy, has_new_array=False)
     if earlier.slurm_script is None:
         return copy
+    if asked.get("script") or not copy.script:  # No task of another command gets the indices that these tags name.
+        copy = without_stored_variables(earlier, copy, asked.get("env", ()))
+        tags = tuple(tag for tag in copy.tags if not (tag in earlier.tags and tag.startswith((ARRAY_TAG, NODES_TAG))))
+        return replace(copy, slurm_script=None, tags=tags)
+    if copy.script is True:
+        try:
+            copy = fitted_to_prologue(earlier, copy, has_new_array=has_new_array)
+        except ValueError as error:
+            raise Problem("bad_field", f"job {job.id}: {error}") from None
+    else:
+        copy = _with_stored_options(job, copy)
+    return _without_exports(_with_layout_of(job, copy, has_new_array=has_new_array), asked.get("env", ()))
 
-    layout = [tag for tag in earlier.tags if tag.startswith((ARRAY_TAG, NODES_TAG))]
-    if asked.get("script") or not copy.script:  # Without the prologue, no task gets the indices that these tags name.
-        if "inputs" in asked:  # They replace the Slurm script.
-            env = {name: value for name, value in copy.env.items() if name != _SIGN_OF_SLURM}
-            copy = replace(copy, slurm_script=None, env=env)
-        return replace(copy, tags=tuple(tag for tag in copy.tags if tag not in layout))
-    if copy.hosts != earlier.hosts or (has_new_array and (layout or not _is_part_of(earlier, copy))):
-        why = f"the Slurm script of job {job.id} was stored with its array and its nodes"
-        raise Problem("bad_field", f"{why}; for others, {_NAME_IT_AGAIN}")
-    changed = [option for field, option in _STORED.items() if getattr(copy, field) != getattr(earlier, field)]
-    if changed := changed + (["--image"] if (copy.image is None) != (earlier.image is None) else []):
-        why = f"the Slurm script of job {job.id} was stored with its {' and '.join(changed)}"
-        raise Problem("bad_field", f"{why}; for others, {_NAME_IT_AGAIN}")
-    tags = (*copy.tags, *(tag for tag in layout if tag not in copy.tags))
-    is_one_of_array = layout and not earlier.indices and copy.count == (copy.hosts or 1) < earlier.count
-    if is_one_of_array and (index := job.array_index(copy.first_index)) is not None:
-        tags = (*(tag for tag in tags if not tag.startswith(ARRAY_TAG)), f"{ARRAY_TAG}{index}")
-    return _without_exports(replace(copy, tags=tags, env=_with_new_limits(earlier, copy)), asked.get("env", ()))
+
+def _with_stored_options(job: Job, copy: JobSpec) -> JobSpec:
+    """Returns a copy that keeps the job's script. It refuses changes that only a client can work out."""
+    earlier, slurm = job.spec, copy.slurm_script
+    if slurm is None:
+        return copy
+    if slurm.nodes > 1 and copy.hosts != slurm.nodes:
+        why = f"the Slurm script of job {job.id} has {slurm.nodes} nodes"
+        raise Problem("bad_field", f"{why}; for others, change its #SBATCH lines and name the script again")
+    if (copy.image or earlier.image) and not (copy.image and earlier.image and copy.cwd == earlier.cwd):
+        why = f"the paths that the Slurm script of job {job.id} reaches from an image were chosen at its submission"
+        raise Problem("bad_field", f"{why}; name the script again")
+    if copy.group != earlier.group:
+        slurm = replace(slurm, options={name: value for name, value in slurm.options.items() if name != "partition"})
+    return replace(copy, slurm_script=slurm)
+
+
+def _with_layout_of(job: Job, copy: JobSpec, *, has_new_array: bool) -> JobSpec:
+    """Returns a copy with the tags for its nodes and indices. If it has only some tasks, it is told the whole array.
+
+    Tasks often take their share of the work by the size of the array, and must take the same one again.
+    """
+    earlier, slurm = job.spec, copy.slurm_script
+    if slurm is None or earlier.slurm_script is None:
+        return copy
+    tags = [tag for tag in copy.tags if not tag.startswith(ARRAY_TAG)]
+    tags += [tag for tag in earlier.tags if tag.startswith(NODES_TAG) and tag not in tags]
+    of_array = [] if has_new_array else [tag for tag in earlier.tags if tag.startswith(ARRAY_TAG)]
+    if not has_new_array and copy.count < earlier.count and not copy.indices and (of_array or earlier.hosts):
+        of_array = [f"{ARRAY_TAG}{array_index(earlier, copy.first_index)}"]  # It is the copy of one task.
+    copy = replace(copy, tags=(*tags, *of_array))
+    if copy.script is True or not tells_array_index(earlier):
+        return copy
+    known, wanted = array_indices(earlier), array_indices(copy)
+    if isinstance(known, range) and isinstance(wanted, range):  # These may have millions of indices.
+        wanted = (*wanted[:2], wanted[-1])
+    is_part = all(map((known if isinstance(known, range) else set(known)).__contains__, wanted))
+    return replace(copy, slurm_script=replace(slurm, part_of=whole_array(earlier) if is_part else None))
 
 
 def fitted_to_image(earlier: JobSpec, copy: JobSpec, asked: Mapping[str, Any]) -> JobSpec:
@@ -114,50 +125,34 @@ def _with_new_exports(earlier: JobSpec, copy: JobSpec, asked: Mapping[str, Any])
     return _without_exports(replace(copy, env=env | named), named)
 
 
-def _with_new_limits(earlier: JobSpec, copy: JobSpec) -> dict[str, str]:
-    """Returns the variables of a copy with a stored script, which tell it of its own time, memory and group."""
-    env = dict(copy.env)
-    if copy.timeout_s != earlier.timeout_s:
-        env[LIMIT_S] = str(int(copy.timeout_s))
-    if copy.group != earlier.group:
-        env["SLURM_JOB_PARTITION"] = copy.group or "all"
-    if copy.memory_bytes != earlier.memory_bytes:
-        env = {name: value for name, value in env.items() if name not in _OUTDATED_BY["memory_bytes"]}
-        env |= {"SLURM_MEM_PER_NODE": str(copy.memory_bytes >> 20)} if copy.memory_bytes else {}
-    return env
+def _with_inherited_options(job: Job, copy: JobSpec, asked: Mapping[str, Any]) -> JobSpec:
+    """Gives a Slurm script that is named again the options behind the resources that it inherits, and the user's tags.
 
-
-def _with_inherited_options(earlier: JobSpec, copy: JobSpec, asked: Mapping[str, Any]) -> JobSpec:
-    """Corrects the variables and tags of a copy whose Slurm script is named again.
-
-    The client makes them as for a new job, and does not know what the copy inherits. Inherited variables that the new
-    options contradict are dropped, and the earlier job's own tags are kept.
+    The client does not know what the copy inherits. Errors: Problem.
     """
-    stated = {*asked, *asked.get("env", ())}
-    outdated = {name for cause in stated for name in _OUTDATED_BY.get(cause, ())} - stated
-    env, tags = {name: value for name, value in copy.env.items() if name not in outdated}, copy.tags
-    if "cpus" not in asked and copy.hosts == earlier.hosts:
-        env |= {name: earlier.env[name] for name in _CPUS_OF_NODES if name in earlier.env}
+    earlier, before, slurm = job.spec, job.spec.slurm_script, copy.slurm_script
+    assert slurm is not None
+    if before is not None:
+        if "hosts" not in asked and any(tag.startswith(NODES_TAG) for tag in earlier.tags):
+            why = f"job {job.id} has {earlier.hosts} nodes, which this Slurm script does not state"
+            raise Problem("bad_field", f"{why}; add the copy's --nodes to its #SBATCH lines, or submit it as a new job")
+        inherited = [field for field in ("cpus", "gpus", "group") if field not in asked and slurm.nodes == before.nodes]
+        inherited = [field for field in inherited if slurm.options.keys().isdisjoint(OPTIONS_BY_FIELD[field])]
+        names = [name for field in inherited for name in OPTIONS_BY_FIELD[field] if name in before.options]
+        slurm = replace(slurm, options={name: before.options[name] for name in names} | slurm.options)
+        if "cpus" in inherited:
+            slurm = replace(slurm, tasks=before.tasks, cpus_per_task=before.cpus_per_task, cpus=before.cpus)
+        if "gpus" in inherited:
+            slurm = replace(slurm, gpus=before.gpus)
+        tasks = earlier.env.get("SLURM_NTASKS", "1") if earlier.script is True else str(before.tasks)
+        states_tasks = any(name.startswith("ntasks") for name in slurm.options)
+        had_tasks = earlier.script is True or any(name.startswith("ntasks") for name in before.options)
+        if had_tasks and tasks != "1" and not states_tasks:  # `sbatch -n` may have stated them.
+            why = f"job {job.id} has --ntasks={tasks}, which this Slurm script does not state"
+            raise Problem("bad_field", f"{why}; add the number of the copy's tasks to its #SBATCH lines")
+    tags = copy.tags
     options = {tag.partition(":")[0] for tag in tags}.intersection(TAGGED_OPTIONS)
     of_script = (_TAG_PREFIX, *(f"{option}:" for option in options))
     if all(tag.startswith(of_script) for tag in tags):
         tags = (*(tag for tag in earlier.tags if not tag.startswith(of_script)), *tags)
-    if "timeout_s" not in asked:
-        env[LIMIT_S] = str(int(copy.timeout_s))
-    return replace(copy, env=env, tags=tags)
-
-
-def _is_array(spec: JobSpec) -> bool:
-    """Returns whether a job has any array indices other than the single index 0."""
-    return indices_of(spec) != range(1)
-
-
-def _is_part_of(earlier: JobSpec, copy: JobSpec) -> bool:
-    """Returns whether the earlier job is an array that has all the indices of the copy."""
-    known = set(earlier.indices) or indices_of(earlier)
-    if not _is_array(earlier) or copy.count > earlier.count:
-        return False
-    wanted = indices_of(copy)
-    if not (earlier.indices or copy.indices):
-        wanted = (*wanted[:1], *wanted[-1:])  # These ranges may have millions of indices.
-    return all(index in known for index in wanted)
+    return replace(copy, slurm_script=slurm, tags=tags)

@@ -22,8 +22,11 @@ from depalma.master.state.handlers.validation import spec_problem
 from depalma.model import INLINE_LIMIT_BYTES, MAX_TASKS, JobSpec, Payload
 from depalma.model.data.attachments import NOTHING, Table, attached_to, digests_in, table_of
 from depalma.model.data.digests import is_chunked
+from depalma.model.data.job_paths import SlurmScript
 from depalma.model.data.path_claims import claims_problem
+from depalma.model.jobs import Script, script_of
 from depalma.model.software.function_names import check_module_names
+from depalma.model.submission.arrays import MAX_HOSTS
 from depalma.model.submission.mail import checked_types, recipients_of
 from depalma.model.submission.map_rows import MAX_HEADINGS_CHARACTERS
 from depalma.model.submission.map_template import TemplateError
@@ -34,7 +37,7 @@ MAX_COLUMNS = 999_999
 _MOST_CHARACTERS = 131_072
 _FIELDS = (
     "mail_type", "mail_user", "parent", "log_levels", "keep_state", "private_workers", "submit_directory", "host_cwd",
-    "outside_image", "slurm_script", "client", "preload", "calls_per_worker", "unset_env",
+    "outside_image", "slurm_script", "client", "preload", "calls_per_worker", "unset_env", "script",
 )  # fmt: skip
 _values_of = attrgetter(*_FIELDS)
 
@@ -60,6 +63,9 @@ async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
         given: Payload | None = getattr(spec, field)
         if given is not None and (payload := await prepare_payload(given, field, blobs)) is not given:
             spec = msgspec.structs.replace(spec, **{field: payload})
+    if script := script_of(spec):
+        text = await prepare_payload(script.text, "script.text", blobs)
+        spec = msgspec.structs.replace(spec, script=msgspec.structs.replace(script, text=text))
     if spec.function_pickle is None and spec.attachments is not None:  # A copy of a job may have lost its function.
         spec = msgspec.structs.replace(spec, attachments=None)
     if spec.function_pickle is not None:
@@ -123,7 +129,7 @@ def _is_ready(spec: JobSpec) -> bool:
         return False
     if spec.arguments is not None and table_of(spec.arguments.inline) != ():
         return False
-    return spec.project is None and spec.image is None
+    return spec.project is None and spec.image is None and not spec.script
 
 
 async def prepare_items(payload: Payload, count: int, blobs: BlobService) -> Payload:
@@ -170,7 +176,7 @@ async def prepare_payload(payload: Payload, field: str, blobs: BlobService) -> P
         size = await require_blob(payload.digest, payload.size_bytes, field, blobs)
         return payload if payload.size_bytes == size else Payload(digest=payload.digest, size_bytes=size)
     size = len(payload.inline)
-    if size > INLINE_LIMIT_BYTES or (size and field == "inputs"):  # agents take inputs only as a blob
+    if size > INLINE_LIMIT_BYTES or (size and field in ("inputs", "script.text")):  # Agents take these only as blobs.
         return Payload(digest=await store_inline(blobs, CALLER.get(), payload.inline), size_bytes=size)
     return payload if payload.size_bytes == size else Payload(inline=payload.inline, size_bytes=size)
 
@@ -247,13 +253,28 @@ def _check(field: str, value: object) -> None:
         raise ValueError("allowed: 0 or more")
     elif field == "mail_user" and joined:
         recipients_of(",".join(texts))
+    elif isinstance(value, Script):
+        _check_script(value)
+    elif isinstance(value, SlurmScript) and not (
+        1 <= value.nodes <= MAX_HOSTS and min(value.tasks, value.cpus_per_task) > 0
+    ):
+        raise ValueError(f"allowed: 1 to {MAX_HOSTS} nodes, and at least 1 for tasks and cpus_per_task")
+
+
+def _check_script(script: Script) -> None:
+    """Refuses a script whose file would not lie in the scratch directory. Errors: ValueError."""
+    parts = [script.name, *(script.place.split("/") if script.place else ())]
+    if any(part in ("", ".", "..") or "/" in part or len(part.encode()) > 255 for part in parts):
+        raise ValueError("allowed: the name of a file, and a place below the project with no '..', '.' or empty part")
+    if script.path[:1] not in ("", "/"):
+        raise ValueError("allowed: an absolute path, or none")
 
 
 def _parts(value: object) -> Iterator[object]:
     """Yields the texts and numbers within a value."""
     if isinstance(value, dict):
         yield from value
-        yield from value.values()
+        yield from _parts(tuple(value.values()))
     elif isinstance(value, tuple | Struct):
         for part in value if isinstance(value, tuple) else astuple(value):
             yield from _parts(part)

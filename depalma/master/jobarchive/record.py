@@ -157,7 +157,7 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
         job.paused_s, job_cause(job), job.removed, job.cancelled, spec.readers, job.tally[PRUNED],
     )  # fmt: skip
     stored = job_record(job, None, histories, [])
-    stored.spec = replace(spec, **_NOT_ARCHIVED)
+    stored.spec = replace(spec, script=bool(spec.script), **_NOT_ARCHIVED)
     stored.masks, stored.requeued = b"", []
     stored.sources = None
     stored.resumption = None  # checkpoints are deleted with the job

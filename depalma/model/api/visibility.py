@@ -28,7 +28,15 @@ from depalma.model.api.views import (
 from depalma.model.data.attachments import Attached
 from depalma.model.data.checkpoints import CheckpointView, UnusedCheckpoint, VersionView
 from depalma.model.data.hub import HubPin
-from depalma.model.data.job_paths import HostCwd, OutsideImage, SlurmScript, SubmitDirectory
+from depalma.model.data.job_paths import (
+    HostCwd,
+    HostFile,
+    OutsideImage,
+    SlurmArray,
+    SlurmScript,
+    SlurmSignal,
+    SubmitDirectory,
+)
 from depalma.model.data.storage import HostedBlob, Lifetime, StoredItem
 from depalma.model.data.working_directory import LeftoverFiles
 from depalma.model.jobs import (
@@ -41,6 +49,7 @@ from depalma.model.jobs import (
     Parent,
     Payload,
     Project,
+    Script,
 )
 from depalma.model.machines.gpus import GpuHolder
 from depalma.model.output.progress import CurrentGpuUse, CurrentUse, Progress
@@ -98,7 +107,14 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     SubmitDirectory: _seen_by(nobody="path inode changed_at hosts umask uid is_shared"),
     HostCwd: _seen_by(nobody="path is_required"),
     OutsideImage: _seen_by(nobody="directories submit_directory"),
-    SlurmScript: _seen_by(nobody="path submit_dir exported"),
+    Script: _seen_by(readers="name packages", owner="text", nobody="path place beside"),
+    SlurmScript: _seen_by(
+        nobody="path submit_dir exported options nodes tasks cpus_per_task cpus gpus memory_per_cpu_bytes "
+        "memory_per_gpu_bytes signal part_of host_files login umask limits"
+    ),
+    SlurmSignal: _seen_by(nobody="is_for_script name before_s"),
+    SlurmArray: _seen_by(nobody="count first last step"),
+    HostFile: _seen_by(nobody="directory pattern"),
     SourceGroup: _seen_by(everybody="first count sources"),
     Source: _seen_by(everybody="key job task"),
     Payload: _seen_by(readers="inline digest size_bytes"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from depalma.model.attempts.ports import NOTEBOOK_TAG
 from depalma.model.jobs import JobSpec, has_staged_files
@@ -30,7 +31,7 @@ def needs_other_directory(spec: JobSpec) -> bool:
 
     That is so if the job names a directory of its own, or has an option that works only in a scratch directory.
     """
-    return bool(spec.cwd or spec.outputs or spec.scratch_bytes) or has_staged_files(spec)
+    return bool(spec.cwd or spec.outputs or spec.scratch_bytes) or has_staged_files(replace(spec, script=False))
 
 
 def may_run_at_caller(spec: JobSpec) -> bool:

@@ -64,6 +64,7 @@ class JobDirectories(Struct, frozen=True):
     script: str = ""  #: the path from which a Slurm script was submitted
     inputs_digest: str = ""  #: of the archive of its inputs; only its owner gets it
     own_files_digest: str = ""  #: likewise, of the tree with the files of which each task has its own
+    script_digest: str = ""  #: likewise, of the text of its script
 
 
 def left_files(report: DirectoryReport | None) -> LeftoverFiles | None:

@@ -74,7 +74,6 @@ def command_with_edits(
     # A script is sent apart from the project snapshot, so its edits are taken only if it is named again.
     script = ""
     if asked.get("has_script"):
-        words += ["--input", "..."] if asked.get("inputs") else []  # These are replaced together with the script.
         script = f" {shlex.quote(script_directory)}/" if script_directory else " "
         script += job["command_line"]
     way_there = "" if start == "." else f"cd {shlex.quote(start)} && "

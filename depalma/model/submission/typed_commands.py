@@ -13,7 +13,7 @@ from depalma.model.jobs import JOB_SLOT, Columns, JobSpec
 from depalma.model.submission.map_rows import check_row, row_in
 from depalma.model.submission.map_template import Template, refuse_own_arguments
 
-#: Starts a script that was sent with its job (ctl/spec/script_files.py). The script's name and arguments follow.
+#: Starts a script that was sent with its job (agent/scripts/start.py). The script's name and arguments follow.
 SCRIPT_START = ("/bin/sh", "-c", '. "$DEPALMA_SCRATCH/.depalma/start"')
 #: What a job has that names no columns.
 ONE_VALUE = Columns(literal_braces=True)

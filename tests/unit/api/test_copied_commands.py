@@ -16,6 +16,7 @@ from depalma.errors import Rejected
 from depalma.model.data.submit_directory import may_run_at_caller
 from depalma.model.software.images import IMAGE_COMMAND
 from depalma.model.submission.arrays import indices_of
+from depalma.model.submission.slurm_scripts import array_index, job_variables
 from depalma.model.submission.typed_commands import SCRIPT_START, argv_of
 from tests.support.seeds import SEED
 from tests.unit.api.test_copies import Ctl, ctl, lab
@@ -93,45 +94,74 @@ async def test_what_the_copy_of_a_map_cannot_run_is_refused(ctl: Ctl) -> None:
     values = " ".join(f"{number:0400}" for number in range(500))  # enough bytes for a blob
     await ctl(f"map t.sh {{1}} ::: {values}")
     assert "only 1 column" in await ctl("submit --like 2 t.sh {2}", 5)
-    assert "name it again" in await ctl("submit --like 2 --input abc", 5)
     await ctl("submit --like 2 t.sh {.}")
 
 
+def told(lab: Lab, *names: str) -> list[str | None]:
+    """Returns variables of Slurm that the hosts give the script of the newest job."""
+    variables = lab.newest().env | job_variables(lab.newest())
+    return [variables.get(f"SLURM_{name}") for name in names]
+
+
+def slurm_indices(lab: Lab) -> list[int]:
+    spec = lab.newest()
+    return [array_index(spec, spec.first_index + position) for position in range(spec.count)]
+
+
 @pytest.mark.parametrize(
-    ("directive", "change"),
+    ("directive", "change", "indices", "size"),
     [
-        ("--array=1,3,5", "--array 3,5"),
-        ("--array=1,2,5", "--array 0-2"),
-        ("--array=1-3", "--array 1-9"),
-        ("--time=5", "--array 0-0"),
-        ("--time=5", "--hosts 2"),
+        ("--array=1,3,5", "2 --array 3,5", [3, 5], "3"),
+        ("--array=1,3,5", "2.1", [3], "3"),
+        ("--array=1,2,5", "2 --array 0-2", [0, 1, 2], "3"),
+        ("--array=1,2,5", "2 t.sh", [1, 2, 5], "3"),
+        ("--array=1-3", "2 --array 1-4", [1, 2, 3, 4], "4"),
+        ("--array=1-3", "2 --array 2-3", [2, 3], "3"),
+        ("--array=1-3", "2 --array 2-3 t.sh", [2, 3], "2"),
+        ("--array=1-3 -N2", "2.3", [2, 2], "3"),
+        ("--array=1-3 -N2", "2 --array 4-5 --hosts 2", [4, 4, 5, 5], "2"),
+        ("--time=5", "2 --array 0-0", [0], "1"),
     ],
 )
-async def test_a_slurm_script_gets_other_tasks_only_if_it_is_named_again(lab: Lab, ctl: Ctl, directive, change) -> None:
+async def test_the_copy_of_a_slurm_script_takes_any_array(lab: Lab, ctl: Ctl, bench, directive, change, indices, size):
+    for host in ("h1", "h2"):
+        bench.host_up(host)
     await write_script(f"#SBATCH {directive}")
     await ctl("submit t.sh")
-    assert "name the script again" in await ctl(f"submit --like 2 {change}", 5)
-    for command in ("t.sh", "-- true"):
-        await ctl(f"submit --like 2 {change} {command}")
-        assert not lab.newest().tags
+    await ctl(f"submit --like {change}")
+    assert (slurm_indices(lab), told(lab, "ARRAY_TASK_COUNT")) == (indices, [size])
 
 
-async def test_a_slurm_script_is_not_run_as_an_array_without_knowing_it(ctl: Ctl) -> None:
+async def test_a_slurm_script_that_is_named_again_keeps_the_array_of_its_job(lab: Lab, ctl: Ctl) -> None:
     await write_script("#SBATCH --time=5")
-    await ctl("submit --array 1-5 t.sh")
-    await ctl("submit --like 2 --array 2,4")
-    for like in ("2", "2.3"):
-        assert "--array" in await ctl(f"submit --like {like} t.sh", 5)
-    await ctl("submit --like 2 --array 3-3 t.sh")
+    await ctl("sbatch --array 1,2,5 t.sh")
+    for like, indices in {"2": [1, 2, 5], "2.2": [5]}.items():
+        await ctl(f"submit --like {like} t.sh")
+        assert (slurm_indices(lab), told(lab, "ARRAY_TASK_COUNT")) == (indices, ["3"])
+    await ctl("submit --like 2 -- true")
+    assert not lab.newest().tags
 
 
-async def test_a_stored_slurm_script_learns_what_its_copy_changes_or_is_refused(lab: Lab, ctl: Ctl) -> None:
-    await write_script("#SBATCH --time=5 --mem-per-cpu=9")
+async def test_a_stored_slurm_script_learns_what_its_copy_changes(lab: Lab, ctl: Ctl) -> None:
+    await write_script("#SBATCH --time=5 --mem-per-cpu=9 -n 2 -c 2 --gpus-per-node=2")
     await ctl("submit t.sh")
-    assert "with its --cpus; for others, name the script again" in await ctl("submit --like 2 --cpus 2", 5)
-    await ctl("submit --like 2 --timeout 1h --memory 1G")
-    names = "SLURM_DEPALMA_LIMIT_S", "SLURM_MEM_PER_NODE", "SLURM_MEM_PER_CPU"
-    assert list(map(lab.newest().env.get, names)) == ["3600", "1024", None]
+    names = "DEPALMA_LIMIT_S", "MEM_PER_NODE", "MEM_PER_CPU", "CPUS_PER_TASK", "GPUS_PER_NODE", "GPUS_ON_NODE"
+    assert told(lab, *names) == ["300", None, "9", "2", "2", "2"]
+    await ctl("submit --like 2 --timeout 1h --memory 1G --cpus 8 --gpus 4")
+    assert told(lab, *names) == ["3600", "1024", None, "4", "4", "4"]
+
+
+async def test_a_slurm_script_that_0_7_has_stored_is_copied_as_it_is_or_replaced(lab: Lab, ctl: Ctl) -> None:
+    old = {"kind": "command", "argv": ["t.sh"], "script": True, "inputs": {"inline": "dGFy"}, "count": 4}
+    old |= {"slurm_script": {"path": "t.sh"}, "env": {"SLURM_CPUS_ON_NODE": "1", "SLURM_DEPALMA_LIMIT_S": "0"}}
+    await asyncio.to_thread(lab.client.post, "/v1/jobs", old)
+    await ctl("submit --like 2 --timeout 1h --array 1-2")
+    assert (lab.newest().script, lab.newest().env["SLURM_DEPALMA_LIMIT_S"]) == (True, "3600")
+    assert "with its --cpus and --array; for others" in await ctl("submit --like 2 --cpus 2 --array 0-9", 5)
+    assert "name it again" in await ctl("submit --like 2 --input abc", 5)
+    await write_script("#SBATCH -c 2")
+    await ctl("submit --like 2 t.sh")
+    assert told(lab, "CPUS_ON_NODE", "ARRAY_TASK_COUNT") == ["2", "4"]
 
 
 async def test_a_slurm_script_gets_the_variables_of_the_shell_that_names_it(lab: Lab, ctl: Ctl, monkeypatch) -> None:
@@ -208,10 +238,10 @@ async def test_a_script_that_has_left_slurm_takes_any_array(ctl: Ctl) -> None:
 async def test_a_slurm_script_that_is_named_again_learns_the_cpus_of_the_copy(lab: Lab, ctl: Ctl) -> None:
     await write_script("#SBATCH --time=5")
     await ctl("submit --cpus 2 t.sh")
-    names = "SLURM_CPUS_ON_NODE", "SLURM_JOB_CPUS_PER_NODE", "SLURM_CPUS_PER_TASK"
+    names = "CPUS_ON_NODE", "JOB_CPUS_PER_NODE", "CPUS_PER_TASK"
     for options, expected in {"": ["2", "2", "2"], "--cpus 1": ["1", "1", None], "--cpus 3": ["3", "3", "3"]}.items():
         await ctl(f"submit --like 2 {options} t.sh")
-        assert list(map(lab.newest().env.get, names)) == expected
+        assert told(lab, *names) == expected
 
 
 async def test_a_slurm_script_that_is_named_again_keeps_the_users_tags(lab: Lab, ctl: Ctl) -> None:
@@ -254,16 +284,16 @@ async def test_a_count_in_a_pattern_is_no_place_for_a_tasks_value(
 
 @pytest.mark.parametrize(
     ("before", "after"),
-    [("-n 2", "-n 1 -c 2"), ("-c 2", "-n 2"), ("--ntasks-per-node=2", "-n 1"), ("--mem=9M", "--mem-per-cpu=2M")],
+    [("-n 2", "-n 1 -c 2"), ("-c 2", "-n 2"), ("--ntasks-per-node=2", "-n 2"), ("--mem=9M", "--mem-per-cpu=2M")],
 )
 async def test_an_edited_slurm_script_forgets_its_former_tasks(lab: Lab, ctl: Ctl, before: str, after: str) -> None:
     await write_script(f"#SBATCH {before}")
     await ctl("submit t.sh")
     await write_script(f"#SBATCH {after}")
     await ctl("submit --like 2 t.sh")
-    copied = set(lab.newest().env)
+    copied = job_variables(lab.newest()).keys()
     await ctl("submit t.sh")
-    assert copied == set(lab.newest().env)
+    assert copied == job_variables(lab.newest()).keys()
 
 
 async def test_the_account_of_a_slurm_script_replaces_no_tag_of_the_user(lab: Lab, ctl: Ctl) -> None:
@@ -385,12 +415,20 @@ async def test_a_copy_runs_the_line_of_its_preview_or_is_refused(lab: Lab, ctl: 
     assert (await edit(lab, "fit 1 {}", path=f"like?shown={preview['digest']}"))["id"] == 3
 
 
-async def test_a_script_of_the_command_line_is_not_edited_by_a_copy(lab: Lab, ctl: Ctl) -> None:
-    await write_script()
+async def test_any_script_is_edited_but_for_what_only_the_client_reads(lab: Lab, ctl: Ctl) -> None:
+    await write_script("#SBATCH -c 2")
     await ctl("submit t.sh")
-    assert (await edit(lab, "t.sh", path="like?dry_run=1"))["script_text"] is None
-    with pytest.raises(Rejected, match="only if the web UI has sent it"):
-        await edit(lab, "t.sh", script_text="#!/bin/sh\ntrue")
+    assert (await edit(lab, "t.sh", path="like?dry_run=1"))["script_text"] == '#!/bin/sh\n#SBATCH -c 2\necho "$@"\n'
+    for text in ("#SBATCH -c 3\ntrue", "true\n#SBATCH -c 2", "#SBATCH -c 2\n# /// script\n#\n# ///\n"):
+        with pytest.raises(Rejected, match="read only by depalmactl"):
+            await edit(lab, "t.sh", script_text=text)
+    await edit(lab, "t.sh", script_text=(text := "#!/bin/python3\n#SBATCH -c 2\nprint(1)"))
+    assert (await edit(lab, "t.sh", 3, path="like?dry_run=1"))["script_text"] == text
+
+
+@pytest.mark.parametrize("script", [{"name": ".."}, {"name": "a/b"}, {"name": "a", "place": "../a"}, {"name": ""}])
+async def test_a_script_lies_in_the_scratch_directory(bench, script: dict) -> None:
+    await bench.post("/v1/jobs", {"kind": "command", "argv": ["a"], "script": script}, 400)
 
 
 @pytest.mark.parametrize(

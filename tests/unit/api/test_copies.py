@@ -13,8 +13,9 @@ import pytest
 
 from depalma import items
 from depalma.client.connecting.login import login_name
-from depalma.master.api.form_scripts import FormScript, form_script
-from depalma.model import Dependency, JobSpec
+from depalma.master.api.edited_scripts import editable_text
+from depalma.model import Dependency, JobSpec, Payload
+from depalma.model.jobs import Script
 from depalma.model.submission.arrays import indices_of
 from tests.unit.api.test_option_paths import Lab, lab
 
@@ -196,10 +197,10 @@ async def test_the_dry_run_of_a_copy_is_refused_like_the_copy(bench, dry_run: st
 @pytest.mark.parametrize("reuse", [False, True])
 async def test_a_user_previews_and_submits_an_edited_script(bench, reuse: bool) -> None:
     headers = {"Authorization": f"Bearer {(await bench.post('/v1/users', {'name': 'ann'}, 201))['token']}"}
-    inputs = FormScript(b'exec bash "$here/s" "$@"\n', "s", "echo before").inputs()
-    spec = JobSpec(kind="command", argv=("s",), script=True, inputs=inputs, reuse=reuse)
+    script = Script(name="s", text=Payload(inline=b"echo before"))
+    spec = JobSpec(kind="command", argv=("s",), script=script, reuse=reuse)
     await bench.post("/v1/jobs", msgspec.to_builtins(spec), 201, headers=headers)
     body = {"script_text": "echo after"}
     shown = await bench.post("/v1/jobs/1/like?dry_run=1", body, headers=headers)
     await bench.post(f"/v1/jobs/1/like?shown={shown['digest']}", body, 201, headers=headers)
-    assert (await form_script(bench.master.blobs, bench.master.state.jobs[2].spec)).text == "echo after"
+    assert await editable_text(bench.master.blobs, bench.master.state.jobs[2].spec) == "echo after"

@@ -6,29 +6,28 @@ import contextlib
 import json
 import os
 import random
-import shutil
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 
+from depalma.agent.scripts.start import ScriptFiles
 from depalma.ctl.commands.submission.submit import submit
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm import notation
-from depalma.ctl.slurm.bundle import ON_HOST
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SBATCH
-from depalma.ctl.slurm.prologue import exported, prologue
-from depalma.ctl.spec.script import Directive, Script, ScriptError
-from depalma.ctl.spec.script_files import interpreter_of, write_files
-from depalma.ctl.spec.script_job import merged
+from depalma.ctl.slurm.submitter import exported
+from depalma.ctl.spec.script import Directive, Script
+from depalma.ctl.spec.script_job import described, merged
 from depalma.model import Payload
 from depalma.model.attempts.set_variables import users_variables
-from depalma.model.jobs import Project
+from depalma.model.data.job_paths import SlurmScript, SubmitDirectory
+from depalma.model.jobs import JobSpec, Project
 from depalma.model.submission import slurm_arrays
+from depalma.model.submission.scripts import ScriptError, interpreter_of
 from depalma.model.submission.typed_commands import SCRIPT_START
 from tests.command_line import root_context
 
@@ -152,14 +151,44 @@ def test_export() -> None:
     assert exported({"export": "NONE"}, mine) == ({}, {})
 
 
-def run(scratch: Path, script: Script, before: Sequence[str] = (), project=None, cwd="", **env: str) -> str:
+def start(scratch: Path, script: Script, project=None, cwd="", task=0, **fields) -> list[str]:
+    """Writes what a host would write, and returns what it would run."""
+    sent = described(script, project, cwd)
+    spec = JobSpec(kind="command", argv=(script.name,), script=sent, project=project, cwd=cwd, **fields)
+    ScriptFiles(spec, sent, script.saved, 42, task).write(scratch)
+    return [*SCRIPT_START, script.name, "a b", "c"]
+
+
+def run(scratch: Path, script: Script, project=None, cwd="", **env: str) -> str:
     """Runs what a host would run, and returns what it prints."""
-    shutil.copytree(ON_HOST, scratch / ".depalma" / "slurm")
-    write_files(scratch / ".depalma", script, before, project, cwd)
+    return output_of(start(scratch, script, project, cwd), scratch, cwd, **env)
+
+
+def output_of(argv: list[str], scratch: Path, cwd="", **env: str) -> str:
     env = {**os.environ, **env, "DEPALMA_SCRATCH": str(scratch)}
-    return subprocess.check_output(
-        [*SCRIPT_START, script.name, "a b", "c"], cwd=cwd or None, env=env, text=True, timeout=30
-    )
+    return subprocess.check_output(argv, cwd=cwd or None, env=env, text=True, timeout=30)
+
+
+@pytest.fixture
+def at_home(tmp_path, monkeypatch):
+    """`at_home(name, text, then=...)` submits tools/NAME, changes it, and runs it in the caller's directory."""
+    (tmp_path / "tools").mkdir()
+    (tmp_path / "tools/rate").write_text("5")
+    monkeypatch.chdir(tmp_path)
+
+    def submit_and_run(name: str, text: str, then=None, **env: str) -> str:
+        (file := Path("tools", name)).write_bytes(text.encode())
+        here = SubmitDirectory(str(tmp_path), is_shared=True)
+        argv = start(tmp_path / "scratch", Script.read(str(file)), submit_directory=here)
+        if then:
+            then(file)
+        return output_of(argv, tmp_path / "scratch", **env)
+
+    return submit_and_run
+
+
+def edit(file: Path) -> None:
+    file.write_text("edited")
 
 
 @pytest.mark.parametrize(
@@ -183,28 +212,69 @@ def test_a_script_that_names_no_interpreter_runs_in_bash_if_there_is_one(tmp_pat
     assert run(tmp_path, script, PATH=path) == f"{shell}\n"
 
 
-@pytest.mark.parametrize("is_edited", [False, True])
+@pytest.mark.parametrize("then", [None, edit, Path.unlink])
 @pytest.mark.parametrize(
     ("name", "text"),
     [
         ("job.sh", 'cat "$(dirname "$0")/rate"'),
-        ("job.sh", 'cd "${BASH_SOURCE%/*}"; cat rate'),
-        ("job.sh", 'self="$0"\ncat "$(dirname "$self")/rate"'),
-        ("job.pl", 'use FindBin; open my $rate, "$FindBin::Bin/rate" or die; print <$rate>;'),
+        ("job.sh", '#!/bin/sh -\r\ncat "${0%/*}/rate"\r\n'),
+        ("job.sh", '#!/usr/bin/env -S bash -euo pipefail\ncd "${BASH_SOURCE%/*}"; cat rate'),
+        ("job.sh", '(return 0 2>/dev/null) || [[ $0 != "${BASH_SOURCE[0]}" || $LINENO != 1 ]] || cat "${0%/*}/rate"'),
         ("job.py", "import pathlib, sys; print(pathlib.Path(sys.argv[0]).with_name('rate').read_text(), end='')"),
-        ("job.py", "import pathlib; print(pathlib.Path(__file__).with_name('rate').read_text(), end='')"),
+        ("job.py", "print(open(globals()['__fi' + 'le__'].replace('job.py', 'rate')).read(), end='')"),
     ],
 )
-def test_a_script_that_names_its_place_finds_its_neighbours(tmp_path, monkeypatch, name, text, is_edited) -> None:
-    (tools := tmp_path / "tools").mkdir()
-    monkeypatch.chdir(tmp_path)
-    (tools / "rate").write_text("5")
-    (tools / name).write_text(text)
-    script = Script.read(f"tools/{name}")
-    if is_edited:
-        (tools / name).write_text("edited")
-    assert run(tmp_path / "scratch", script, cwd=str(tmp_path)) == "5"
-    assert len(os.listdir(tools)) == 2 + is_edited
+def test_at_home_the_submitted_text_runs_under_its_own_name(at_home, name, text, then) -> None:
+    assert at_home(name, text, then) == "5"
+    assert set(os.listdir("tools")) <= {name, "rate"}
+
+
+@pytest.mark.parametrize("few_processes", ["", "1"])
+@pytest.mark.parametrize(
+    ("name", "text", "env"),
+    [
+        ("job.pl", 'use FindBin;\r\nopen my $rate, "$FindBin::Bin/rate" or die; print <$rate>;', {}),
+        ("job.sh", 'cat "${BASH_SOURCE%/*}/rate"', {"BASH_ENV": "/dev/null"}),
+    ],
+)
+def test_an_interpreter_that_needs_the_original_runs_it_only_unchanged(at_home, capfd, name, text, env, few_processes):
+    env = env | {"DEPALMA_FEW_PROCESSES": few_processes}
+    assert at_home(name, text, **env) == "5"
+    for then in (edit, Path.unlink):
+        with pytest.raises(subprocess.CalledProcessError, match="126"):
+            at_home(name, text, then, **env)
+        assert f"tools/{name} is no longer as it was submitted" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize("shell", ["/bin/bash", "/bin/sh"])
+def test_an_edit_does_not_reach_a_running_shell(at_home, shell) -> None:
+    assert at_home("job.sh", f'#!{shell}\nyes "echo edited" | head -n 9999 >"$0"\n#{"-" * 9999}\necho sent') == "sent\n"
+
+
+def test_a_file_that_a_script_sources_knows_its_own_name(at_home) -> None:
+    Path("lib.sh").write_text('echo "${BASH_SOURCE[0]}" "${BASH_SOURCE[1]##*/}"')
+    assert at_home("job.sh", ". ./lib.sh; printenv BASH_SOURCE || echo unset") == "./lib.sh job.sh\nunset\n"
+
+
+@pytest.mark.parametrize("method", ["spawn", "forkserver"])
+def test_the_children_and_the_source_of_an_edited_python_script_are_the_submitted_ones(at_home, method) -> None:
+    text = (
+        "import inspect, multiprocessing, os\n"
+        "def own(): return os.path.basename(__file__)\n"
+        "if __name__ == '__main__':\n"
+        f"    with multiprocessing.get_context('{method}').Pool(1) as pool:\n"
+        "        print(pool.apply_async(own).get(20), inspect.getsource(own)[:9])\n"
+    )
+    assert at_home("job.py", text, edit) == "job.py def own()\n"
+
+
+def test_python_at_home_differs_in_nothing_that_a_script_looks_at(at_home, capfd) -> None:
+    Path("tools/signal.py").write_text("print('mine')")
+    text = "import sys, signal\nprint(sorted(globals()), __doc__, __spec__, __file__, sys.argv, sys.path)\n1 / 0\n"
+    with pytest.raises(subprocess.CalledProcessError) as sent:
+        at_home("job.py", text)
+    direct = subprocess.run(["python3", Path.cwd() / "tools/job.py", "a b", "c"], capture_output=True, text=True)
+    assert (sent.value.stdout, capfd.readouterr().err) == (direct.stdout, direct.stderr)
 
 
 def test_a_nested_job_does_not_get_the_path_of_a_scripts_modules(tmp_path, monkeypatch) -> None:
@@ -215,7 +285,7 @@ def test_a_nested_job_does_not_get_the_path_of_a_scripts_modules(tmp_path, monke
     assert users_variables(variables)["PYTHONPATH"] == "/mine"
 
 
-def test_any_other_script_runs_as_its_copy(tmp_path, monkeypatch, capfd) -> None:
+def test_without_a_directory_a_script_runs_as_its_copy(tmp_path, monkeypatch, capfd) -> None:
     monkeypatch.chdir(tmp_path)
     Path("job.sh").write_text('echo "$0"')
     assert run(tmp_path / "scratch", Script.read("job.sh")) == f"{tmp_path}/scratch/.depalma/script/job.sh\n"
@@ -272,7 +342,8 @@ def test_a_script_in_a_scratch_directory_imports_its_inputs(tmp_path, monkeypatc
     make_modules("net.py", "scratch/net.py")
     monkeypatch.chdir("here")
     Path(path).write_text("import net")
-    assert run(tmp_path / "scratch", Script.read(path), cwd=str(tmp_path / "scratch")) == "scratch/net.py\n"
+    argv = start(tmp_path / "scratch", Script.read(path))
+    assert output_of(argv, tmp_path / "scratch", cwd=tmp_path / "scratch") == "scratch/net.py\n"
 
 
 @pytest.mark.parametrize(
@@ -293,26 +364,33 @@ def test_a_projects_python_replaces_only_the_python_of_the_first_line(tmp_path, 
 
 def test_options_of_uv_that_a_projects_python_cannot_honour_are_refused(tmp_path) -> None:
     with pytest.raises(ScriptError, match="cannot honour --with num==2"):
-        write_files(tmp_path, Script("#!/usr/bin/env -S uv run --with num==2\n"), project=Project())
+        start(tmp_path, Script("#!/usr/bin/env -S uv run --with num==2\n"), project=Project())
 
 
-def test_a_slurm_script_finds_slurms_names_and_keeps_its_line_numbers(tmp_path: Path) -> None:
-    script = Script('#!/bin/bash\n#SBATCH --array=0-3\necho "$SLURM_ARRAY_JOB_ID $SLURM_ARRAY_TASK_ID $LINENO"\n')
-    script.directives(lab())
-    before = list(prologue(script.slurm, {"first_index": 0, "count": 4}))
-    assert run(tmp_path, script, before, DEPALMA_JOB_ID="42", DEPALMA_TASK_INDEX="3", DEPALMA_ATTEMPT="1") == "42 3 3\n"
+@pytest.mark.parametrize(
+    ("array", "said"),
+    [
+        ({"count": 4}, "42 0 3 3\n"),
+        ({"count": 3, "indices": (3, 5, 8)}, "42 3 8 3\n"),
+        ({"count": 3, "tags": ("slurm-array:1-9:4",)}, "42 1 9 3\n"),
+    ],
+)
+def test_a_slurm_script_finds_slurms_names_and_keeps_its_line_numbers(tmp_path: Path, array, said) -> None:
+    script = Script("#!/bin/bash\n\necho $SLURM_ARRAY_JOB_ID $SLURM_ARRAY_TASK_MIN $SLURM_ARRAY_TASK_MAX $LINENO\n")
+    argv = start(tmp_path, script, slurm_script=SlurmScript(), **array)
+    assert output_of(argv, tmp_path, DEPALMA_JOB_ID="42", DEPALMA_ATTEMPT="1") == said
 
 
-def test_listed_indices_are_no_positions_in_the_array_of_a_slurm_script(tmp_path: Path) -> None:
-    script = Script('#!/bin/sh\n#SBATCH --array=1,3,5\necho "$SLURM_ARRAY_TASK_ID $SLURM_ARRAY_TASK_MAX"\n')
-    script.directives(lab())
-    before = list(prologue(script.slurm, {"count": 3, "indices": (3, 5, 8)}))
-    assert run(tmp_path, script, before, DEPALMA_JOB_ID="42", DEPALMA_TASK_INDEX="5", DEPALMA_ATTEMPT="1") == "5 8\n"
+def test_a_slurm_script_stays_a_copy_in_its_submitters_directory(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("job.sh").write_text('echo "$0"')
+    argv = start(tmp_path / "scratch", Script.read("job.sh"), cwd=str(tmp_path), slurm_script=SlurmScript())
+    assert output_of(argv, tmp_path / "scratch", DEPALMA_ATTEMPT="1") == f"{tmp_path}/scratch/.depalma/script/job.sh\n"
 
 
 def test_a_script_that_cannot_be_sent() -> None:
     with pytest.raises(ScriptError, match="no interpreter"):
-        interpreter_of("#!\necho")
+        interpreter_of("job", "#!\necho")
 
 
 def test_what_adds_up_adds_up_and_of_the_rest_the_last_wins(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from depalma.ctl.slurm.bundle import ON_HOST
+from depalma.agent.scripts.bundle import ON_HOST
 
 
 @pytest.mark.parametrize("shell", ["sh", "bash"])

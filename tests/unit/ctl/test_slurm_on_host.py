@@ -9,13 +9,16 @@ import sys
 
 import pytest
 
-from depalma.ctl.slurm.bundle import write_bundle
-from depalma.ctl.slurm.prologue import SLURM_FUNCTIONS
+from depalma.agent.scripts.bundle import slurm_programs
+from depalma.agent.scripts.prologue import SLURM_FUNCTIONS
 
 
 @pytest.fixture
 def shell(tmp_path):
-    write_bundle(tmp_path / ".depalma/slurm")
+    for name, data in slurm_programs().items():
+        (program := tmp_path / ".depalma/slurm" / name).parent.mkdir(parents=True, exist_ok=True)
+        program.write_bytes(data)
+        program.chmod(0o755)
     env = {
         "PATH": f"{tmp_path}/.depalma/slurm:{os.environ['PATH']}", "DEPALMA_SCRATCH": str(tmp_path),
         "DEPALMA_JOB_ID": "42", "SLURM_JOB_ID": "42", "SLURM_NTASKS": "2", "SLURM_CPUS_ON_NODE": "2",

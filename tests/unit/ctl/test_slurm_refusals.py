@@ -8,7 +8,7 @@ from depalma.ctl.slurm.options import STEP
 from depalma.ctl.slurm.steps import refusals, variables
 from depalma.ctl.slurm.steps.nodes import Node
 from depalma.ctl.slurm.steps.request import Request
-from depalma.ctl.spec.script import ScriptError
+from depalma.model.submission.scripts import ScriptError
 from tests.unit.ctl.test_ctl_script import directives
 
 NODES = [Node("h1", "h1", "h1"), Node("h2", "h2", "h2")]

@@ -9,10 +9,11 @@ from contextlib import suppress
 import pytest
 
 from depalma.ctl.slurm.options import STEP
-from depalma.ctl.slurm.steps import layout, nodes, variables
+from depalma.ctl.slurm.steps import nodes, variables
 from depalma.ctl.slurm.steps.pmi import World, WorldBroken, process_mapping
 from depalma.ctl.slurm.steps.request import Request
 from depalma.ctl.spec.script import Script
+from depalma.model.submission import slurm_layout as layout
 from tests.unit.ctl.test_ctl_script import lab
 
 NODES = [nodes.Node(f"10.0.0.{number}", f"h{number}", f"pc{number}.lab") for number in range(3)]

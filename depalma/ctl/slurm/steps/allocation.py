@@ -13,9 +13,9 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from typing import NamedTuple
 
-from depalma.ctl.slurm.steps.layout import ranks_by_node
 from depalma.ctl.slurm.steps.nodes import state_path
 from depalma.ctl.slurm.steps.request import Request
+from depalma.model.submission.slurm_layout import ranks_by_node
 
 _RETRY_S = 0.1
 #: An srun within a step may run on any node. Each node numbers its steps in a range of its own.

@@ -9,8 +9,8 @@ from collections.abc import Mapping
 
 from depalma.ctl.slurm import refused_variables
 from depalma.ctl.slurm.options import REFUSED, WITHOUT_EFFECT
-from depalma.ctl.slurm.steps.layout import distribution_of
 from depalma.ctl.slurm.steps.request import Request
+from depalma.model.submission.slurm_layout import distribution_of
 
 _HONOURED = frozenset(
     """chdir container-image cpus-per-task distribution error exact exclude exclusive export external-launcher gpus

@@ -9,8 +9,8 @@ from collections.abc import Mapping, Sequence
 
 from depalma.ctl.slurm.host_lists import parse_hosts
 from depalma.ctl.slurm.options import export_entries
-from depalma.ctl.slurm.steps.layout import total_of
 from depalma.ctl.slurm.steps.nodes import Node
+from depalma.model.submission.slurm_layout import total_of
 
 #: What `mpirun` starts on each host through srun. These take no CPUs, as their ranks stand in for them.
 _MPI_DAEMONS = ("orted", "prted", "hydra_pmi_proxy", "hydra_bstrap_proxy", "pmi_proxy")

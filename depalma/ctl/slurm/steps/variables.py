@@ -6,10 +6,10 @@ import json
 from collections.abc import Mapping, Sequence
 
 from depalma.ctl.slurm.steps.allocation import Share
-from depalma.ctl.slurm.steps.layout import counts_text
 from depalma.ctl.slurm.steps.nodes import Node
 from depalma.ctl.slurm.steps.request import Request
 from depalma.model.attempts.set_variables import RECORD, depalmas_variables, record_of
+from depalma.model.submission.slurm_layout import counts_text
 
 _KEPT = "_d_kept_"  # see on_host/job.sh
 #: Without a PMIx server, Open MPI 5 makes each task a world of its own, and succeeds. A PMIx plugin that does not

@@ -60,7 +60,7 @@ def _check_has_code(api: Api, job: Job) -> None:
     if not job.spec.script:
         why = "it was sent with neither a snapshot (--project) nor a script"
         raise Problem("no_result", f"job {job.id} has no code to fetch: {why}")
-    if not api.caller.owns(job):  # A script is among the inputs, which only the job's user sees.
+    if not api.caller.owns(job):  # Only the job's user sees the text of its script.
         raise refusal(f"job {job.id} is not yours, so you may not read its script")
 
 

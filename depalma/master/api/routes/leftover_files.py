@@ -30,6 +30,7 @@ from depalma.model.data.working_directory import (
     JobDirectories,
     LeftoverFile,
 )
+from depalma.model.jobs import script_of
 from depalma.model.protocols.agents import Output
 
 
@@ -39,8 +40,12 @@ async def folders(api: Api, request: web.Request) -> web.StreamResponse:
     directories = await in_slices(directories_of(job))
     if api.caller.is_owner(job.spec.user, job.submitted_by):
         inputs, tree = job.spec.inputs, job.spec.each_file.tree if job.spec.each_file else None
+        script = script_of(job.spec)
         directories = replace(
-            directories, inputs_digest=inputs.digest if inputs else "", own_files_digest=tree.digest if tree else ""
+            directories,
+            inputs_digest=inputs.digest if inputs else "",
+            own_files_digest=tree.digest if tree else "",
+            script_digest=script.text.digest if script else "",
         )
     return api.reply(request, directories)
 

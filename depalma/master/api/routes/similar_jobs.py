@@ -25,7 +25,7 @@ from depalma.master.api.command_copies import (
 )
 from depalma.master.api.context import Api
 from depalma.master.api.copied_software import check_software, completed_image_changes
-from depalma.master.api.form_scripts import FormScript, form_script
+from depalma.master.api.edited_scripts import editable_text, with_edited_script
 from depalma.master.api.job_previews import ids_named
 from depalma.master.api.newer_inputs import checkpoint_option, warning_of_newer_inputs
 from depalma.master.api.permissions import may_copy, refusal
@@ -36,7 +36,7 @@ from depalma.master.api.route import Mode, Permission, Route
 from depalma.master.api.routes.archived_jobs import ForgottenJob
 from depalma.master.api.routes.jobs import find_job, planned_job, submit_spec, try_spec
 from depalma.master.api.schemas import JobCreated
-from depalma.master.api.slurm_copies import fitted_to_image, fitted_to_prologue
+from depalma.master.api.slurm_copies import fitted_to_image, fitted_to_slurm
 from depalma.master.api.submission import check_spec, prepare_command, prepare_payload
 from depalma.master.api.task_copies import chosen_arguments, first_argument, spec_of_task
 from depalma.master.api.views.job_details import input_names
@@ -50,7 +50,7 @@ from depalma.model.api.cluster_views import TrialView
 from depalma.model.api.previews import Preview
 from depalma.model.data.each_file import giver_of, lacks_tasks, source_text
 from depalma.model.data.submit_directory import needs_other_directory
-from depalma.model.jobs import OPTIONS, Dependency, checkpoint_dependency, merged_dependencies
+from depalma.model.jobs import OPTIONS, Dependency, checkpoint_dependency, merged_dependencies, script_of
 from depalma.model.software.images import IMAGE_COMMAND
 from depalma.model.submission.arrays import indices_of
 from depalma.model.submission.job_changes import changed_spec
@@ -75,7 +75,7 @@ class SimilarJob(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     task: int | None = None  #: copy only this task, with the rest of its gang
     #: whether a task's values also replace braces within quotes in `command_line`; None = if they do in the job
     fills_quotes: bool | None = None
-    script_text: str | None = None  #: the job's own, edited; only for a script that the web UI has sent
+    script_text: str | None = None  #: the job's own, edited; its directives and its list of packages have to stay
 
 
 class CopyPreview(Preview, frozen=True, kw_only=True):
@@ -104,12 +104,9 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     `env` is merged with the job's. `after`, `hold` and `start_at` are not copied.
     """
     copy = await _copy(api, request)
-    spec, edited = copy.spec, await _edited_script(api, copy)
     if (answer := await previewed(api, request, partial(_preview, api, request, copy), "submit")) is not None:
         return answer
-    if edited is not None:
-        spec = replace(spec, inputs=await api.in_thread(edited.inputs))
-    return await submit_spec(api, request, spec, copy.note, copy.warning, is_copy=True)
+    return await submit_spec(api, request, copy.spec, copy.note, copy.warning, is_copy=True)
 
 
 async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
@@ -123,8 +120,8 @@ async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
 async def _preview(api: Api, request: web.Request, copy: _Copy) -> CopyPreview:
     """Says what the copy will run. Its digest covers that, its code, the number of tasks, and whether any runs."""
     spec, line = copy.spec, await _first_line(api, copy)
-    script = await form_script(api.services.blobs, copy.earlier) if spec.script else None
-    if script is not None and len(spec.argv) == 1:
+    script_text = await editable_text(api.services.blobs, copy.earlier) if spec.script else None
+    if script_text is not None and len(spec.argv) == 1 and spec.arguments is None:
         line = ""  # It would only name the script.
     # An edited script is stored only by the submission, so nothing can be compared with it yet.
     is_comparable = spec.reuse and copy.wanted.script_text is None
@@ -148,7 +145,7 @@ async def _preview(api: Api, request: web.Request, copy: _Copy) -> CopyPreview:
         will_not=[f"{text[0].upper()}{text[1:]}." for text in doubts if text],
         digest=digest_of(line, typed_words(spec), spec.count, api.state.code_index_for(spec), is_all_reused),
         like_words=await api.in_thread(partial(like_words, copy.earlier, spec)),
-        script_text=script and script.text,
+        script_text=script_text,
     )
 
 
@@ -174,19 +171,6 @@ async def _first_line(api: Api, copy: _Copy) -> str:
         return ""
     argument = await first_argument(api.services.blobs, spec)
     return await api.in_thread(partial(line_of_task, spec, argument, indices_of(spec)[0]))
-
-
-async def _edited_script(api: Api, copy: _Copy) -> FormScript | None:
-    """Returns the job's script with the text that was asked for, if any. Errors: Problem bad_field."""
-    if copy.wanted.script_text is None:
-        return None
-    script = await form_script(api.services.blobs, copy.earlier)
-    try:
-        if script is None or not copy.spec.script or copy.spec.inputs != copy.earlier.inputs:
-            raise ValueError("it can be edited only if the web UI has sent it, and the copy's command still runs it")
-        return script.edited(copy.wanted.script_text)
-    except ValueError as error:
-        raise Problem("bad_field", f"script_text: {error}") from None
 
 
 async def _copy(api: Api, request: web.Request) -> _Copy:
@@ -220,9 +204,11 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
         has_default_name = job.spec.kind == "command" and job.spec.name in (_name_for(job.spec), *job.spec.argv[:1])
         if has_default_name and "name" not in changes and _name_for(spec) != job.spec.name:
             spec = replace(spec, name=_name_for(spec))
-    if "inputs" in changes and spec.script and not changes.get("script"):
+    if "inputs" in changes and spec.script is True and not changes.get("script"):
         raise Problem("bad_field", f"the script of job {job.id} is among its inputs; to replace these, name it again")
-    spec = fitted_to_prologue(job, with_normalised_names(spec), changes)
+    if wanted.script_text is not None:
+        spec = await with_edited_script(api.services.blobs, job.spec, spec, wanted.script_text)
+    spec = fitted_to_slurm(job, with_normalised_names(spec), changes)
     spec = fitted_to_image(earlier, spec, changes)
     if earlier.image is not None and spec.image is None and spec.argv == (IMAGE_COMMAND,):
         raise Problem("bad_field", f"job {job.id} ran the command of its image, so a copy without it needs a command")
@@ -369,11 +355,12 @@ def _copy_of(earlier: JobSpec, changes: dict[str, Any]) -> JobSpec:
     if "image" in changes:
         changes = completed_image_changes(earlier, changes)
     spec = changed_spec(spec, changes | {"env": earlier.env | changes.get("env", {})})
-    # A client offers its directory with each script, since it does not see what the copy inherits. The inputs do
-    # not count here, because the script itself is one of them.
+    if earlier.script is True and earlier.submit_directory and not earlier.cwd and script_of(spec):
+        spec = replace(spec, inputs=changes.get("inputs"))  # The earlier ones held only the script, as up to 0.7.
+    # A client offers its directory with each script, since it does not see what the copy inherits.
     stays_in_scratch = earlier.script and earlier.submit_directory is None
     is_offered = changes.get("submit_directory") and not changes.get("cwd")
-    if is_offered and (stays_in_scratch or needs_other_directory(replace(spec, inputs=None))):
+    if is_offered and (stays_in_scratch or needs_other_directory(spec)):
         return replace(spec, submit_directory=earlier.submit_directory if spec.cwd else None)
     return spec
 

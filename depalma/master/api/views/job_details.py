@@ -73,7 +73,7 @@ def _asked(spec: JobSpec, inputs: tuple[str, ...]) -> Asked:
         "resources": spec.resources or {},
         "inputs": inputs,
         "is_array": is_array(spec),
-        "has_script": spec.script,
+        "has_script": bool(spec.script),
         "is_shell_line": bool(spec.line),
         "is_strict": bool(spec.line) and is_strict(spec),
         "fills_quotes": has_quoted_places(spec) if spec.kind == "command" and spec.arguments is not None else None,

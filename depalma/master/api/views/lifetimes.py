@@ -24,6 +24,7 @@ from depalma.master.state.queries.lasting_jobs import (
     unstored_files,
 )
 from depalma.model.data.storage import Lifetime
+from depalma.model.jobs import script_of
 
 
 async def find_lifetimes(api: Api, request: web.Request, job: Job) -> tuple[Lifetime, ...]:
@@ -53,7 +54,7 @@ def lifetimes_of(job: Job, ended: EndedJobs, settings: Settings, now: float, pro
         "checkpoint": has_checkpoint(job),
         "returned values": job.spec.kind == "function",
         "large arguments": job.spec.kind == "function" and job.keeps_arguments,
-        "code": job.spec.project is not None and job.spec.project.source is not None,
+        "code": bool(script_of(job.spec) or (job.spec.project and job.spec.project.source)),
         "inputs": job.spec.inputs is not None,
     }
     old_at = ended.since[job.id] + settings.history_days * DAY_S

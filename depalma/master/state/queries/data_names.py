@@ -11,6 +11,7 @@ from depalma.master.state.queue.sources import outcome_of
 from depalma.master.state.snapshot.new_cluster import blobs_of_spec
 from depalma.master.state.steps import Steps, batches
 from depalma.model.api.quotes import Quotes
+from depalma.model.jobs import script_of
 
 
 class DataName(NamedTuple):
@@ -43,6 +44,7 @@ def data_name(state: ClusterState, job: Job, index: int, digest: str) -> Steps[D
     if digest in blobs_of_spec(spec):
         payloads = {
             "its input files": spec.inputs,
+            "its script": script.text if (script := script_of(spec)) else None,
             "its standard input": spec.stdin,
             "its function": spec.function_pickle,
             "its arguments": spec.arguments,

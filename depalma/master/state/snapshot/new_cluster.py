@@ -17,7 +17,7 @@ from depalma.master.state.outbox import collect
 from depalma.master.state.steps import at_once
 from depalma.model import JobSpec
 from depalma.model.data.checkpoints import Restore
-from depalma.model.jobs import trees_of
+from depalma.model.jobs import script_of, trees_of
 from depalma.model.software.code_tree import ARCHIVE_KINDS
 
 #: The version (which fences are made of) and the numbers of events jump by so much for each round of job ids: more
@@ -135,6 +135,8 @@ def blobs_of_data_sets(state: ClusterState) -> list[str]:
 def blobs_of_spec(spec: JobSpec) -> Iterator[str]:
     """Yields the digests of the blobs that a spec refers to. An inline payload yields an empty string."""
     payloads = [spec.arguments, spec.function_pickle, spec.inputs, spec.stdin, *trees_of(spec)]
+    if script := script_of(spec):
+        payloads.append(script.text)
     if spec.project is not None:
         payloads += [spec.project.environment, spec.project.wheels]
     if spec.image is not None:

@@ -198,7 +198,7 @@ export function submitLike(job, task) {
     leadFields: [{ key: "command_line", label: "Command" }, { key: "line", label: "Command" }, { key: "script_text", label: "Script" }],
     fields: commonFirst(fields),
     command(values, preview) {
-      if (values.script !== undefined) return ""; // `depalmactl` takes a script only with all that it asks for.
+      if (values.script !== undefined) return ""; // No command runs edits that no file has.
       const copy = ["submit", "--like", (task ?? job).id, optionWords(edited(values))];
       if (values.line === undefined) return ctl(copy);
       // Only the leader reads an edited command, so there is none to show until it has.

@@ -45,15 +45,6 @@ def encode(job: int, index: int) -> int:
     return job * _LARGE_FACTOR + index
 
 
-def shell_expression(job: str, index: str) -> str:
-    """Returns `encode` as arithmetic of the shell, for the names of two variables."""
-    cases = (
-        f"{index} < {block.ids_per_job} ? {block.first_id} + {job} % {block.jobs} * {block.ids_per_job} : "
-        for block in _BLOCKS
-    )
-    return f"$(({index} + ({''.join(cases)}{job} * {_LARGE_FACTOR})))"
-
-
 def decode(number: int) -> Task | None:
     """Returns the task of an id; None for the id of a whole job."""
     for block in _BLOCKS:

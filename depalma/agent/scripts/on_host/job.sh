@@ -1,11 +1,5 @@
 # Functions for the start of a Slurm script and for its srun. POSIX sh has no local variables: ours begin with _d_.
 
-# pick_index POSITION INDEX...
-pick_index() {
-    shift $(($1 + 1))
-    SLURM_ARRAY_TASK_ID=$1
-}
-
 # adopt_umask USER MASK: under another account, the submitter's mask could hide the job's files from the submitter.
 adopt_umask() {
     [ "$(id -un 2>/dev/null)" != "$1" ] || umask "$2"
@@ -31,7 +25,6 @@ suggest() {
 # begin_job NODES: sets the variables that only the host knows.
 begin_job() {
     _d_bin=$DEPALMA_SCRATCH/.depalma/slurm _d_machine=$(uname -n)
-    [ -x "$_d_bin/srun" ] || chmod +x "$_d_bin"/* "$_d_bin"/*/* # sent from Windows
     [ -d "$SLURM_SUBMIT_DIR" ] || SLURM_SUBMIT_DIR=$PWD
     export PATH="$_d_bin:$PATH" SLURM_JOB_ID SLURM_JOBID="$SLURM_JOB_ID" SLURM_JOB_USER="${DEPALMA_JOB_USER:-$USER}" \
         SLURMD_NODENAME="$_d_machine" SLURM_NODELIST="$_d_machine" SLURM_JOB_NODELIST="$_d_machine" \
@@ -70,7 +63,7 @@ join_nodes() {
     # Open MPI would bind the ranks of all jobs to the first cores. Version 5 reads only the second name.
     suggest OMPI_MCA_hwloc_base_binding_policy none
     suggest PRTE_MCA_hwloc_default_binding_policy "$OMPI_MCA_hwloc_base_binding_policy"
-    [ -n "${PET_RDZV_CONF+set}" ] || DEPALMA_SET_FOR_SCRIPT="$DEPALMA_SET_FOR_SCRIPT PET_RDZV_CONF" # steps/variables.py
+    [ -n "${PET_RDZV_CONF+set}" ] || DEPALMA_SET_FOR_SCRIPT="$DEPALMA_SET_FOR_SCRIPT PET_RDZV_CONF" # see steps/
     set -- "$DEPALMA_PYTHON" -I -S "$_d_bin/steps.pyz" stepd
     [ "$DEPALMA_GANG_RANK" = 0 ] || exec "$@"
     # The daemon is no child of the script, whose `wait` would wait for it.
@@ -136,7 +129,7 @@ open_files() {
 }
 
 # host_file OPTION PREFIX DIRECTORY ABSOLUTE SUBSTITUTE: prints a pattern that leads out of the image, or else the
-# substitute (outside_image.py).
+# substitute (ctl/slurm/outside_image.py).
 host_file() {
     file_name / "$2$4"
     if [ -d "$2$3" ] && can_open "$1" "$_d_name"; then
