@@ -26,6 +26,7 @@ from depalma.agent.scratch.left_file_fetcher import LeftFileFetcher
 from depalma.agent.scratch.needs import StagedFilesNeed
 from depalma.agent.scratch.scratch_layout import InputFiles
 from depalma.agent.scratch.staging import StagingDirectory
+from depalma.agent.scripts.start import ScriptFiles
 from depalma.common.blob_files.pulling import Holder
 from depalma.common.blob_files.shared_tasks import SharedTasks
 from depalma.common.blob_files.tree_reading import TreeIndex, chunks_of, read_index
@@ -38,7 +39,8 @@ from depalma.model.data.checkpoints import INHERITED, RankFiles
 from depalma.model.data.each_file import own_paths
 from depalma.model.data.manifests import Manifest
 from depalma.model.data.path_claims import below, data_paths, is_within, start_of
-from depalma.model.jobs import JobSpec, checkpoint_dependency, trees_of
+from depalma.model.jobs import JobSpec, Script, checkpoint_dependency, script_of, trees_of
+from depalma.model.text.saved_text import BadText
 
 log = logging.getLogger(__name__)
 
@@ -145,6 +147,10 @@ class AttemptInputs:
                     paths = own_paths(spec, read_argument(attempt.argument, self._blobs.cache.directory) or b"")
                     files.own = await stack.enter_async_context(self._staging.workplace())
                     await self._own_files.fetch(tree.digest, paths, files.own)
+            if script := script_of(spec):
+                with _errors_about("the script", script.text.digest):
+                    stored = await fetched(script.text.digest) if script.text.digest else None
+                    files.script = await asyncio.to_thread(_script_files, attempt, script, stored)
             with _errors_about("the input files", spec.inputs.digest if spec.inputs else ""):
                 files.inputs = await fetched(spec.inputs.digest) if spec.inputs else None
                 await asyncio.to_thread(self._staging.place_files, files, attempt.ref)
@@ -198,6 +204,15 @@ class AttemptInputs:
     def _on_tree_removed(self, digest: str, user: str) -> None:
         """Tells the core that an unpacked directory was evicted, so that a project snapshot is unpacked again."""
         self._deliver(ev.Evicted(ProjectSnapshotNeed(user, digest)))
+
+
+def _script_files(attempt: ev.LocalAttempt, script: Script, stored: Path | None) -> ScriptFiles:
+    """Returns the files for an attempt's script, whose text is `stored` unless it is empty. Errors: ArchiveError."""
+    saved, (job, task, _) = stored.read_bytes() if stored else b"", attempt.ref
+    try:
+        return ScriptFiles(attempt.job.spec, script, saved, job, task)
+    except (ValueError, BadText) as error:
+        raise ArchiveError(str(error)) from error
 
 
 def _seeding_jobs(spec: JobSpec) -> frozenset[int]:

@@ -17,6 +17,7 @@ from msgspec import Struct
 
 from depalma.agent.directory.agent_directory import remove_recursively
 from depalma.agent.hub import cache as hub_cache
+from depalma.agent.scripts.start import ScriptFiles
 from depalma.common.files import links, merging, task_files, walker
 from depalma.common.files.writer import copy_project
 from depalma.errors import ArchiveError
@@ -42,6 +43,7 @@ class InputFiles(Struct, kw_only=True):
     source: Path | None = None  #: a project's snapshot, which is copied
     start_in: str = "."  #: the directory of the snapshot in which the task starts
     inputs: Path | None = None  #: an archive
+    script: ScriptFiles | None = None
     own: Path | None = None  #: a directory with the files that the task's argument names, which is moved
     job_outputs: list[tuple[JobOutput, Path]] = []  #: each with its archive
     data_sets: dict[str, tuple[str, Path]] = {}  #: the name and the directory, by path
@@ -83,8 +85,17 @@ class ScratchLayout:
             (self._spare / path).parent.mkdir(parents=True)
             (self._spare / path).symlink_to(tree)
             self._merge(_Source(f"data set {name}", f"--data {name}=NAME"))
+        if files.script is not None:
+            self._add_script(files.script)
         if files.checkpoint:
             self._add_checkpoint_directory()
+
+    def _add_script(self, script: ScriptFiles) -> None:
+        """Adds the job's script. It wins over the project's file, which may be older or saved on Windows."""
+        script.write(self._spare)
+        for name in script.files:
+            self._owners.pop(name, None)
+        self._merge(_Source("the script"))
 
     def _add_inputs(self) -> None:
         """Unpacks the job's input files where the task starts. Depalma's own directory among them moves to the top."""
