@@ -24,9 +24,11 @@ from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, versi
 from depalma.model import JobSpec, Payload
 from depalma.model.data.attachments import attached_to
 from depalma.model.data.each_file import own_paths
-from depalma.model.jobs import OPTIONS, checkpoint_dependency
+from depalma.model.jobs import OPTIONS, checkpoint_dependency, script_of
 from depalma.model.protocols.agents import JobOutput
 from depalma.model.submission.reuse import COMPARED_BY_CONTENTS, KEY_BYTES, NOT_COMPARED, hides_position
+from depalma.model.submission.slurm_arrays import ARRAY_TAG
+from depalma.model.submission.slurm_scripts import job_variables
 from depalma.model.submission.typed_commands import template_of
 
 #: The fields that count as they are, with the part that each belongs to.
@@ -105,6 +107,12 @@ class Given:
         for field, name in _PART_OF_FIELD.items():
             if (value := getattr(spec, field)) != getattr(_PLAIN_JOB, field):
                 fields.setdefault(name, {})[field] = value
+        if script := script_of(spec):  # A task in a scratch directory never sees where the original was.
+            fields["the command"]["script"] = script.name
+            fields["the script"] = {"script": replace(script, path="")}
+            if spec.slurm_script is not None:  # Its tags have the gaps of its array, and it is told its resources.
+                gaps = [tag for tag in spec.tags if tag.startswith(ARRAY_TAG)]
+                fields["the variables of Slurm"] = {"gaps": gaps, **job_variables(spec)}
         parts = {name: _part(values) for name, values in fields.items()}
         # Anybody with the shared token can claim a user's name, and must not plant results for that user.
         parts["the submitter"] = _part(job.submitted_by)
