@@ -538,6 +538,11 @@ class HostCwdJson(TypedDict, total=False):
     is_required: bool
 
 
+class HostFileJson(TypedDict, total=False):
+    directory: str
+    pattern: str
+
+
 class HostListJson(TypedDict, total=False):
     hosts: list[HostViewJson]
 
@@ -790,6 +795,7 @@ class JobDirectoriesJson(TypedDict, total=False):
     script: str
     inputs_digest: str
     own_files_digest: str
+    script_digest: str
 
 
 class JobFilesJson(TypedDict, total=False):
@@ -901,7 +907,7 @@ class JobSpecJson(TypedDict, total=False):
     slurm_script: SlurmScriptJson | None
     line: str
     shell: str
-    script: bool
+    script: ScriptJson | bool
     columns: ColumnsJson | None
     attachments: AttachedJson | None
     unset_env: list[str]
@@ -1487,6 +1493,15 @@ class ScheduleViewJson(TypedDict, total=False):
     problem: str
 
 
+class ScriptJson(TypedDict, total=False):
+    name: str
+    text: PayloadJson
+    path: str
+    place: str
+    beside: str
+    packages: list[str]
+
+
 class ShareViewJson(TypedDict, total=False):
     user: str
     weight: float
@@ -1510,15 +1525,42 @@ class SignedOutJson(TypedDict, total=False):
     ended: bool
 
 
+class SlurmArrayJson(TypedDict, total=False):
+    count: int
+    first: int
+    last: int
+    step: int
+
+
 class SlurmScriptJson(TypedDict, total=False):
     path: str
     submit_dir: str
     exported: list[str]
+    options: dict[str, str]
+    nodes: int
+    tasks: int
+    cpus_per_task: int
+    cpus: int
+    gpus: int
+    memory_per_cpu_bytes: int
+    memory_per_gpu_bytes: int
+    signal: SlurmSignalJson | None
+    part_of: SlurmArrayJson | None
+    host_files: dict[str, HostFileJson]
+    login: str
+    umask: int | None
+    limits: dict[str, str]
 
 
 class SlurmSettingsJson(TypedDict, total=False):
     cluster: str
     translations: dict[str, str]
+
+
+class SlurmSignalJson(TypedDict, total=False):
+    is_for_script: bool
+    name: str
+    before_s: int
 
 
 class StorageViewJson(TypedDict, total=False):
