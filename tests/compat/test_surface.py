@@ -13,12 +13,17 @@ from tests.compat.surface import SURFACES, surface
 
 #: What this release removes on purpose, as patterns of `section: place`. The changelog names each with its successor.
 REMOVED = (r"http: GET /v1/tasks/\{\w*\}/files answer\.warning",)
+#: What may now be an object where it was `true`, and so is still true to a program. The changelog names these too.
+WIDENED = (r"http: POST /v1/schedules answer\.spec\.script", r"python: depalma\.model\.JobSpec\.script")
 
 
 def test_all_that_the_previous_release_offered_is_there_or_was_removed_on_purpose() -> None:
     (recorded,) = SURFACES.glob("*.json")
     problems = broken(json.loads(recorded.read_text(encoding="utf-8")), surface())
     excused = {pattern: [line for line in problems if re.match(f"{pattern}: is gone", line)] for pattern in REMOVED}
+    excused |= {
+        pattern: [line for line in problems if re.match(f"{pattern}: may be an object", line)] for pattern in WIDENED
+    }
 
     lost = [line for line in problems if not any(line in lines for lines in excused.values())]
     assert not lost, f"offered by {recorded.stem}, and not kept:\n" + "\n".join(lost)

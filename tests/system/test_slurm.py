@@ -108,6 +108,21 @@ def test_a_script_that_is_edited_while_it_waits_writes_under_its_own_name(call):
     assert (sorted(os.listdir()), lines_of("fit.csv")) == (["fit.csv", "fit.py"], ["sent"])
 
 
+def test_a_script_is_reused_by_its_text_and_its_array_wherever_it_lies(call, tmp_path, monkeypatch):
+    def is_reused(line):
+        job = call(line).stdout.strip()
+        return bool(yaml.safe_load(call(f"show {job}.0 -o json").stdout)["reused_from"])
+
+    for checkout, text, expected in (("a", "true", False), ("a", ":", False), ("b", ":", True)):
+        (tmp_path / checkout).mkdir(exist_ok=True)
+        monkeypatch.chdir(tmp_path / checkout)
+        Path("job.sh").write_text(text)
+        assert is_reused("submit --wait --reuse --in-scratch job.sh") == expected
+    Path("job.sh").write_text("#DEPALMA --reuse --in-scratch\n#SBATCH --export=NONE\ntrue")
+    arrays = ("1,3,9", "1,3,9", "1,4,9")
+    assert [is_reused(f"sbatch -W --parsable -o none -a {array} job.sh") for array in arrays] == [0, 1, 0]
+
+
 def test_pipes_functions_and_srun_from_a_shell(bash):
     said = bash(
         'inner() { echo "in $1"; }; outer() { inner "$1"; }; export -f inner outer\n'

@@ -67,16 +67,27 @@ def note_script(digest: str, script: Path) -> None:
 
 def notes_on_inputs(jobs: Sequence[int]) -> ApiCall[list[str]]:
     """Returns a sentence for each archive of inputs of these jobs that was sent from here, and lacks later edits."""
-    sentences: dict[str, str] = {}
+    sentences: dict[tuple[str, ...], str] = {}
     with contextlib.suppress(DepalmaError, OSError):  # The jobs run already, so this must not fail the call.
         for job_id in jobs[:_CHECKED_JOBS]:
             directories = yield from job_reports.directories_unless_refused(job_id)
             if not directories:
                 continue
-            for digest in directories["inputs_digest"], directories["own_files_digest"], directories["script_digest"]:
-                if digest and digest not in sentences and (note := _read(digest)):
-                    sentences[digest] = _sentence((yield from job_routes.job(job_id)), note)
+            inputs, script = directories["inputs_digest"], directories["script_digest"]
+            for digests in (inputs, script), (directories["own_files_digest"],):
+                notes = [note for digest in digests if digest and digests not in sentences and (note := _read(digest))]
+                if notes:
+                    job = yield from job_routes.job(job_id)
+                    sentences[digests] = "; ".join(filter(None, (_sentence(job, note) for note in _joined(notes))))
     return list(filter(None, sentences.values()))
+
+
+def _joined(notes: list[_Note]) -> list[_Note]:
+    """Joins the note on a job's inputs with that on its script, so that one command takes the edits of both."""
+    first, last = notes[0], notes[-1]
+    if first.directory != last.directory:
+        return notes
+    return [first._replace(script=last.script, stamps=first.stamps | last.stamps)]
 
 
 def _sentence(job: JobViewJson, note: _Note) -> str:
@@ -95,7 +106,11 @@ def _sentence(job: JobViewJson, note: _Note) -> str:
             how += f" {'' if place == '.' else shlex.quote(place) + '/'}{job['command_line']}"
         if note.directory != os.getcwd():
             how = f"cd {shlex.quote(note.directory)} && {how}"
-    what = "script as it was sent, and it has" if note.script else "inputs as they were sent, and they have"
+    what = (
+        "script as it was sent, and it has"
+        if note.script and not note.inputs
+        else "inputs as they were sent, and they have"
+    )
     return f"job {job['id']} has its {what} changed ({files}); for your edits: {how}"
 
 
