@@ -14,7 +14,9 @@ import pytest
 from depalma import items
 from depalma.client.connecting.login import login_name
 from depalma.master.api.edited_scripts import editable_text
+from depalma.master.api.redaction import shown_to
 from depalma.model import Dependency, JobSpec, Payload
+from depalma.model.api.visibility import Audience
 from depalma.model.jobs import Script
 from depalma.model.submission.arrays import indices_of
 from tests.unit.api.test_option_paths import Lab, lab
@@ -204,3 +206,11 @@ async def test_a_user_previews_and_submits_an_edited_script(bench, reuse: bool) 
     shown = await bench.post("/v1/jobs/1/like?dry_run=1", body, headers=headers)
     await bench.post(f"/v1/jobs/1/like?shown={shown['digest']}", body, 201, headers=headers)
     assert await editable_text(bench.master.blobs, bench.master.state.jobs[2].spec) == "echo after"
+
+
+def test_only_its_owner_is_shown_the_text_of_a_script_and_nobody_its_path() -> None:
+    text = Payload(digest="0" * 64)
+    spec = JobSpec(kind="command", script=Script(name="s", text=text, path="/home/s"))
+    assert shown_to(Audience.EVERYBODY, spec).script is False
+    assert shown_to(Audience.READERS, spec).script == Script(name="s")
+    assert shown_to(Audience.OWNER, spec).script == Script(name="s", text=text)
