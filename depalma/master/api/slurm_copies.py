@@ -41,7 +41,8 @@ def fitted_to_slurm(job: Job, copy: JobSpec, asked: Mapping[str, Any]) -> JobSpe
     if asked.get("script") or not copy.script:  # No task of another command gets the indices that these tags name.
         copy = without_stored_variables(earlier, copy, asked.get("env", ()))
         tags = tuple(tag for tag in copy.tags if not (tag in earlier.tags and tag.startswith((ARRAY_TAG, NODES_TAG))))
-        return replace(copy, slurm_script=None, tags=tags)
+        # A plain command keeps the record of the exported variables, which an image overrules.
+        return replace(copy, slurm_script=None if copy.script else copy.slurm_script, tags=tags)
     if copy.script is True:
         try:
             copy = fitted_to_prologue(earlier, copy, has_new_array=has_new_array)

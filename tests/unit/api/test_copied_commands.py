@@ -140,6 +140,7 @@ async def test_a_slurm_script_that_is_named_again_keeps_the_array_of_its_job(lab
         assert (slurm_indices(lab), told(lab, "ARRAY_TASK_COUNT")) == (indices, ["3"])
     await ctl("submit --like 2 -- true")
     assert not lab.newest().tags
+    assert "PATH" in lab.newest().slurm_script.exported
 
 
 async def test_a_stored_slurm_script_learns_what_its_copy_changes(lab: Lab, ctl: Ctl) -> None:
