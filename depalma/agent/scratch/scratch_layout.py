@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from depalma.agent.directory.agent_directory import remove_recursively
 from depalma.agent.hub import cache as hub_cache
+from depalma.agent.scripts.start import ScriptFiles
 from depalma.common.files import links, merging, names, task_files, walker
 from depalma.common.files.writer import copy_project
 from depalma.errors import ArchiveError
@@ -46,6 +47,7 @@ class InputFiles(Struct, kw_only=True):
     start_in: str = "."  #: the directory of the snapshot in which the task starts
     replaced: set[str] = set()  #: directories of the snapshot that are copied without their contents
     inputs: Path | None = None  #: an archive
+    script: ScriptFiles | None = None
     own: Path | None = None  #: a directory with the files that the task's argument names, which is moved
     job_outputs: list[tuple[JobOutput, Path]] = []  #: each with its archive
     data_sets: dict[str, tuple[str, Path]] = {}  #: the name and the directory, by path
@@ -87,6 +89,8 @@ class ScratchLayout:
             (self._spare / path).parent.mkdir(parents=True)
             (self._spare / path).symlink_to(tree)
             self._merge(_Source(f"data set {name}", f"--data {name}=NAME"))
+        if files.script is not None:
+            self._add_script(files.script)
         if files.checkpoint:
             self._add_checkpoint_directory()
 
@@ -96,6 +100,13 @@ class ScratchLayout:
         if replaced := set(map(normalised, self._files.replaced)):
             entries = (found for found in entries if replaced.isdisjoint(names.parents_of(normalised(found.name))))
         copy_project(snapshot, entries, str(self._top))
+
+    def _add_script(self, script: ScriptFiles) -> None:
+        """Adds the job's script. It wins over the project's file, which may be older or saved on Windows."""
+        script.write(self._spare)
+        for name in script.files:
+            self._owners.pop(name, None)
+        self._merge(_Source("the script"))
 
     def _add_inputs(self) -> None:
         """Unpacks the job's input files where the task starts. Depalma's own directory among them moves to the top."""
