@@ -7,8 +7,9 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
-from depalma import Client, JobFailed
+from depalma import Client, JobFailed, JobHandle
 from tests.support.seeds import SEED
 
 #: Each prints the file `value`, which it reaches in its own way. `OUT` stands for the directory outside.
@@ -35,16 +36,17 @@ def outside_directory() -> Iterator[Path]:
         yield Path(name)
 
 
-def check_random_edits(client: Client, outside: Path, rounds: int, **options) -> None:
+def check_random_edits(client: Client, outside: Path, rounds: int, **options: Any) -> None:
     """A task gets the newest value if `reads` names its path, and fails otherwise. It is reused only without edits."""
-    rng, value, known = random.Random(SEED), outside / "value", {}
+    rng, value = random.Random(SEED), outside / "value"
+    known: dict[str, str | None] = {}
 
-    def command(way: str, **more):
+    def command(way: str, **more: Any) -> tuple[str | None, JobHandle]:
         line = LINES[way].replace("OUT", str(outside))
         job = client.command(["sh", "-ec", f"{LEAVES}; {line}"], env={"THERE": str(outside)}, **more, **options)
         return job.logs().strip() if job.wait(100).state == "succeeded" else None, job
 
-    def function(_: str, **more):
+    def function(_: str, **more: Any) -> tuple[str | None, JobHandle]:
         job = client.map("subprocess:check_output", [["cat", str(value)]], **more, **options)
         try:
             return next(iter(job.results(100))).decode(), job
