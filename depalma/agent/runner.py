@@ -306,7 +306,8 @@ class Runner:
         exit_code, number = (None, -code) if code < 0 else (code, None)
         # These are a shell's codes for a program that cannot be started. If a shell has run, the words are its own.
         has_run = end.wrote or end.error_code or end.has_skipped_command
-        was_not_started = code in (126, 127) and end.error and not has_run
+        is_sealed_out = code == 126 and command.attempt.job.spec.reuse  # No other host would do better.
+        was_not_started = code in (126, 127) and end.error and not (has_run or is_sealed_out)
         fault = Fault(faults.NOT_STARTED) if was_not_started else None
         directory = self.scratch_meter.report(ref, left_files=end.left_files, in_submit_dir=end.in_submit_dir)
         command.attempt.loss = printable(end.loss or cut_outputs_error(end.cut_files, command.attempt.job.spec.outputs))

@@ -59,7 +59,7 @@ the place of the one in that line; so does an image's, if the image lacks that o
 comments before its first command: `#DEPALMA` takes any option of `submit`, `#SBATCH` [those of Slurm](slurm.md). The
 command line wins over the environment, and that over the script.
 
-A script [runs as its copy](reference/tasks.md#programs-scripts-and-shell-lines), so later edits do not reach it.
+A script [runs the text that was submitted](reference/tasks.md#a-scripts-name-and-text), and never a later edit.
 
 ## Environment
 

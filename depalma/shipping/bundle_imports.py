@@ -1,7 +1,7 @@
 """In a worker: has imports find an unpacked bundle, before the code log and what is installed.
 
 A module runs what was sent, but its `__file__` and `__path__` name its *place*: where it lies in the worker's copy of
-the project, or else where the caller has it (docs/adr/0083). Nothing here needs that place to exist or to be readable.
+the project, or else where the caller has it (docs/adr/0083). No import needs that place to exist or to be readable.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from importlib import import_module, machinery
 from importlib.machinery import ExtensionFileLoader, FileFinder, ModuleSpec, PathFinder
 from types import ModuleType
 
-from depalma.model.attempts.in_task import COPY_SUFFIX, JOB_PROJECT
+from depalma.model.attempts.in_task import COPY_SUFFIX, HIDES_POSITION, JOB_PROJECT
 from depalma.model.data.module_origins import ORIGINS, Origins
 from depalma.shipping import bundle, sent_loaders
 
@@ -24,6 +24,7 @@ _LOADERS = (
     (machinery.SourceFileLoader, machinery.SOURCE_SUFFIXES),
     (machinery.SourcelessFileLoader, machinery.BYTECODE_SUFFIXES),
 )
+_ENDINGS_OF_CODE = (".py", ".pyc", ".pyi", ".so", "py.typed")
 
 
 def install(directory: str) -> SentCode:
@@ -68,6 +69,7 @@ class SentCode:
         with open(f"{directory}/{bundle.MODULES}", encoding="utf-8") as file:
             self.names = file.read().splitlines()
         self.tops = {name.partition(".")[0] for name in self.names}
+        self._withholds: dict[str, bool] = {}
         #: By the path of each module and whole package below `_files`.
         self._places: dict[str, str]
         try:
@@ -121,6 +123,24 @@ class SentCode:
         found = [place + inner[len(unit) :] for unit, place in self._places.items() if _is_within(inner, unit)]
         return found[:1] or [place for directory, place in self._directories if directory == inner] or [sent]
 
+    def withholds_file(self, sent: str) -> bool:
+        """Returns whether a module gets no `__file__`, since `glob` would find nothing there and raise nothing.
+
+        That is so if its place cannot be listed, and the call is sealed or the module's package has brought data.
+        """
+        inner = sent.removeprefix(f"{self._files}/")
+        unit = next((unit for unit in self._places if _is_within(inner, unit)), None)
+        if unit is not None and unit not in self._withholds:
+            is_package = os.path.isdir(f"{self._files}/{unit}")
+            try:
+                os.scandir(self._places[unit] if is_package else os.path.dirname(self._places[unit])).close()
+                self._withholds[unit] = False
+            except OSError:
+                names = (name for _, _, names in os.walk(f"{self._files}/{unit}") for name in names)
+                has_data = any(not name.endswith(_ENDINGS_OF_CODE) for name in names)
+                self._withholds[unit] = has_data or HIDES_POSITION in os.environ  # All sealed calls have it.
+        return unit is not None and self._withholds[unit]
+
     def why_missing(self, path: str) -> str:
         """Returns why a file near a sent module is not on this host; empty if that has nothing to do with sending."""
         if _is_within(path, self._files):
@@ -167,7 +187,9 @@ class _SentDirectory(FileFinder):
         """Finds a module for Python's import system."""
         sent = super().find_spec(fullname)
         if sent is not None and sent.origin:
-            return sent_loaders.spec_at(self._code.places_of(sent.origin)[0], sent)
+            spec = sent_loaders.spec_at(self._code.places_of(sent.origin)[0], sent)
+            spec.has_location = not self._code.withholds_file(sent.origin)
+            return spec
         if sent is not None and sent.submodule_search_locations:  # It is a part of a namespace package.
             sent.submodule_search_locations = self._code.places_of(sent.submodule_search_locations[0])
         elif self._place:

@@ -17,6 +17,7 @@ from depalma.errors import RemoteError
 from depalma.model.attempts.in_task import JOB_PROJECT
 from depalma.shipping import loading
 
+_SEND_PROJECT = 'Pass project=".", or read the data of a package with importlib.resources.'
 Dumps = Callable[[object], bytes]
 Loads = Callable[[bytes], Any]
 #: An argument or attribute: its pickle, if it has one, and the text that stands for it otherwise.
@@ -126,7 +127,9 @@ def _text(show: Callable[[object], str], value: object) -> str:
 
 
 def _why_not_sent(error: BaseException) -> list[str]:
-    """Returns a note for a FileNotFoundError that says why the file has not come with the user's modules."""
+    """Returns a note that says why a file has not come with the user's modules, or why one has no `__file__`."""
+    if isinstance(error, NameError | AttributeError) and error.name == "__file__" and loading.bundles:
+        return ["This task cannot read the directory of the module, which therefore has no __file__. " + _SEND_PROJECT]
     if not isinstance(error, FileNotFoundError) or not isinstance(error.filename, str | os.PathLike):
         return []
     path = os.path.normpath(os.fsdecode(error.filename))

@@ -325,9 +325,10 @@ def _locate(name: str, within: list[str] | None) -> _Location:
     """Returns the file of a module, or else the directories of a namespace package. Imports nothing."""
     loaded: dict[str, Any] = installed.attributes_of(name)
     if loaded:
-        file = loaded.get("__file__")
+        loader = loaded.get("__loader__")
+        file = loader.path if isinstance(loader, SentLoader) else loaded.get("__file__")
         if isinstance(file, str):
-            return _location_of(file, loaded.get("__loader__"))
+            return _location_of(file, loader)
         return _Location("", "", list(loaded.get("__path__") or ()))
     spec = None
     if within is None:

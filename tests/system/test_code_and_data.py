@@ -243,8 +243,9 @@ else:
         path.write_text("raise SystemError\\n" * 20)
 for job in jobs:
     job.release()
-found = [value for job in jobs[:3] for value in job.results()]
-assert found == expected, found
+first = int({change!r} == "remove")  # A package with data then has no `__file__`, which `describe` returns.
+found = [value for job in jobs[first:3] for value in job.results()]
+assert found == expected[first:], found
 print(jobs[3].wait().tasks()[0].error)
 try:
     list(jobs[4].results())
@@ -268,6 +269,47 @@ job = client.map(lambda _: dataset.save(), [0], project=".", python=sys.executab
 assert list(job.results()) == [None] and not Path("lib/model.txt").exists()
 """
     run(IMPORTS + script, WITH_DATA)
+
+
+def test_a_module_of_a_project_finds_the_files_of_its_call(run: Run) -> None:
+    module = """
+from pathlib import Path
+ROOT = Path(__file__).resolve().parents[1]
+(ROOT / "made").mkdir(exist_ok=True)
+def look(_):
+    (ROOT / "made/file").touch()
+    (ROOT / "ckpt").mkdir(exist_ok=True)
+    (ROOT / "ckpt/state").touch()
+    paths = ROOT.glob("data/**/*.txt", recurse_symlinks=True)
+    found = {str(path.relative_to(ROOT)): path.read_text() for path in paths}
+    return found, Path("ckpt/state").exists(), (ROOT / "models/old").exists()
+"""
+    script = """
+import sys, depalma
+from lab import core
+def call(**options):
+    print(*depalma.Client().map(core.look, [0, 1], project=".", python=sys.executable, cpus=2, **options).results())
+call(inputs=["new=data"], checkpoint="ckpt", outputs=["models", "made"])
+"""
+    files = {"data/a.txt": "old", "data/b.txt": "b", "models/old": "", "new/a.txt": "newer", "new/more/c.txt": "c"}
+    printed = run(script, {"lab/__init__.py": "", "lab/core.py": module, **files})
+    found = {"data/a.txt": "newer", "data/b.txt": "b", "data/more/c.txt": "c"}
+    assert [*map(eval, printed.replace(") (", ")\n(").splitlines())] == [(found, True, False)] * 2
+
+
+def test_a_package_with_data_fails_where_its_file_would_lead_to_none(run: Run) -> None:
+    package = "import pathlib\ndef count(_): return len(list(pathlib.Path(__file__).parent.glob('*.txt')))"
+    script = """
+import shutil, depalma, words
+job = depalma.Client().map(words.count, [0], hold=True)
+shutil.rmtree("words")
+job.release()
+try:
+    print(*job.results())
+except NameError as error:
+    print(*error.__notes__)
+"""
+    assert 'has no __file__. Pass project="."' in run(script, {"words/__init__.py": package, "words/stop.txt": "the"})
 
 
 def test_reuse_counts_the_place_of_a_module_only_within_a_project(run: Run) -> None:

@@ -483,7 +483,7 @@ def test_the_steps_of_a_project_find_their_data_and_each_other(client: Client, c
 
 
 def test_an_output_directory_replaces_that_of_the_project(client: Client, ctl: Call, tmp_path: Path) -> None:
-    old = ("shards/old", "shards/deep/old", "unwritten/old", "logs/kept", "parts/1/shards/old")
+    old = ("shards/old", "shards/deep/old", "unwritten/old", "logs/kept", "parts/1/shards/old", "parts/2/shards/old")
     write(tmp_path, {".gitignore": "cache", **dict.fromkeys(old, "old")})
     step, listing = ("run", "-q", "--project", ".", "--python", sys.executable), "find shards unwritten logs -type f"
     outputs = ("--output", "shards", "--output", "unwritten", "--output", "logs/*.txt")
@@ -495,6 +495,7 @@ def test_an_output_directory_replaces_that_of_the_project(client: Client, ctl: C
 
     assert writer.stdout.split() == reader.stdout.split() == ["shards/new", "logs/kept"]
     assert of_array.stdout.split() == ["parts/0/shards/new", "parts/1/shards/new", "shards/old"]
+    assert "shards/ starts empty" in ctl("run", *step[2:], *outputs, "cat shards/old", code=1).stderr
 
 
 @pytest.mark.parametrize(("module", "cause"), [("lab.two", "member of the workspace"), ("lab.local", "leaves out")])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import linecache
 import os
 import subprocess
 import sys
@@ -60,9 +61,11 @@ def test_a_sheet_with_absolute_paths_runs_only_the_rows_whose_files_have_changed
     assert (again.stdout, "1 reused" in again.stderr) == ("a\nB\n", True)
     assert f"there are changes in the path {data}/b" in ctl("why", "last").stdout
 
-    said = ctl("map", "--reuse", "--reads", "{}", "-k", "cat {}", ":::", "a", f"{data}/c", code=1).stderr
+    assert "2 reused" in ctl("submit", "--like", "last", "--reads", "{file}", "--reads", "{mate}", "--wait").stderr
+
+    said = ctl("map", "--reuse", "--reads", "{}", "-k", "cat {}", ":::", "a", f"{data}/c/d", code=1).stderr
     assert "the path a of --reads is not absolute" in said
-    assert f"the path {data}/c does not exist on this host" in said
+    assert f"the path {data}/c/d does not exist on this host" in said
 
 
 def test_a_directory_counts_by_all_names_sizes_and_times_below_it(client, data):
@@ -85,13 +88,43 @@ def test_a_directory_counts_by_all_names_sizes_and_times_below_it(client, data):
     assert run() == [True]
 
 
-def test_a_link_does_not_lead_out_of_a_path_that_is_read(client, data):
-    (data / "opened").mkdir()
-    (data / "closed").write_text("1")
-    (data / "opened" / "link").symlink_to(data / "closed")
-    command = ["cat", f"{data}/opened/link"]
-    assert client.command(command, reuse=True, reads=data / "opened").wait(60).state == "failed"
-    assert reused(client.command(command, reuse=True, reads=data / "opened" / "link")) == [False]
+def test_the_targets_of_links_are_read_and_count(client, data):
+    def run(path):
+        job = client.command(["sh", "-c", f"cat {data}/study/*/file"], reuse=True, reads=path)
+        return *reused(job), job.logs()
+
+    for name in ("study", "v1", "v2"):
+        (data / name).mkdir()
+    for name in ("v1", "v2"):  # They have the same size and time, as after unpacking.
+        (data / name / "file").write_text(name)
+        os.utime(data / name / "file", ns=(1, 1))
+    (data / "current").symlink_to("v1")
+    (data / "study" / "batch").symlink_to(data / "current")
+    (data / "study" / "loop").symlink_to(".")
+
+    assert (run(data / "study"), run(data / "study")) == ((False, "v1"), (True, "v1"))
+    (data / "current").unlink()
+    (data / "current").symlink_to("v2")
+    assert run(data / "study") == (False, "v2")
+    (data / "v2" / "file").write_text("edited")
+    assert run(data / "study") == (False, "edited")
+
+
+def test_the_absence_of_a_file_counts(client, data):
+    def run():
+        job = client.command(["sh", "-c", f"cat {data}/mask || echo none"], reuse=True, reads=data / "mask")
+        return *reused(job), job.logs()
+
+    assert (run(), run()) == ((False, "none\n"), (True, "none\n"))
+    (data / "mask").write_text("mask")
+    assert run() == (False, "mask")
+
+
+def test_a_closed_directory_of_a_search_path_is_not_passed_over(client, data):
+    job = client.command(["true"], reuse=True, env={"PYTHONPATH": f"/none:{data}"})
+    assert (job.wait(60).state, job.tasks()[0].attempt) == ("failed", 1)
+    assert f"{data} is on a search path of the job" in job.tasks()[0].error
+    assert reused(client.command(["true"], reuse=True, env={"PYTHONPATH": str(data)}, reads=data)) == [False]
 
 
 @pytest.mark.parametrize("kind", ["command", "function"])
@@ -121,12 +154,10 @@ def test_a_task_fails_if_its_path_changes_before_it_starts_or_while_it_runs(clie
 
 
 def test_a_worker_remembers_nothing_of_files_that_have_changed(client, data):
-    def read():
-        return list(client.map("linecache:getlines", [f"{data}/file"], reuse=True, reads=data, cpus=2).results(60))
-
-    for text in ("one\n", "other\n"):
-        (data / "file").write_text(text)
-        assert read() == [[text]]
+    with client.executor(reuse=True, in_scratch=True, reads=data, cpus=2) as executor:
+        for text in ("one\n", "other\n", "third\n"):
+            (data / "file").write_text(text)
+            assert executor.submit(linecache.getlines, f"{data}/file").result(60) == [text]
     with pytest.raises(JobFailed, match="PermissionError"):
         list(client.map("os:listdir", [str(data)], reuse=True).results(60))
 
@@ -222,3 +253,12 @@ def test_a_module_finds_the_files_beside_it_that_are_read(environment, data):
     for name in "ab":
         printed = subprocess.check_output([sys.executable, "-c", script], cwd=data / name, env=environment, text=True)
         assert printed == f"{name}\n"
+    done = subprocess.run(
+        [sys.executable, "-c", script.replace(", reads='..'", "")],
+        cwd=data / "a",
+        env=environment,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert "which therefore has no __file__" in done.stderr

@@ -41,6 +41,7 @@ from depalma.model.protocols.agents import (
 from depalma.model.software.code_tree import CodeEntry
 from depalma.model.submission.job_changes import spec_of_attempt
 from depalma.model.submission.pruning import Rungs
+from depalma.model.submission.reads import ReadPath
 
 
 class Event(Struct, frozen=True, gc=False):
@@ -286,8 +287,8 @@ class LocalJob:
     """A job on this host: what its attempts share."""
 
     __slots__ = (
-        "alternative", "alternatives", "attempt_count", "average_s", "code_index", "id", "is_function", "key", "needs",
-        "prefetch", "problem", "spec", "template", "weight", "worker_key",
+        "alternative", "alternatives", "attempt_count", "average_s", "code_index", "id", "is_function", "key",
+        "link_targets", "needs", "prefetch", "problem", "spec", "template", "weight", "worker_key",
     )  # fmt: skip
 
     def __init__(self, template: JobTemplate, needs: tuple[Need, ...], problem: str) -> None:
@@ -303,6 +304,7 @@ class LocalJob:
             worker_key(self.spec, self.id, self.code_index, template.proven_user) if self.is_function else None
         )
         self.needs = needs  #: what every attempt waits for
+        self.link_targets: dict[ReadPath, list[str]] = {}  #: where links lead out of the paths that its tasks read
         self.problem = problem  #: why this host cannot run it; empty = it can
         self.average_s = -1.0  #: how long its tasks take; negative = not known yet
         self.prefetch = 1  #: how many of them an executor may be given at once

@@ -15,14 +15,14 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from depalma.agent.monitor import landlock
+from depalma.agent.monitor.fork_exec import SpawnError
 from depalma.agent.monitor.python_paths import python_paths
 from depalma.agent.monitor.short_paths import short_tmpdir
+from depalma.agent.monitor.system_paths import KERNEL
 
 #: This variable brings a `Seal` to the monitor. The process does not get it.
 SEAL = "DEPALMA_SEAL"
 _HOME, _TMP = ".home", ".tmp"
-#: Devices, and what the kernel says of itself. CUDA writes to /proc, and a task joins its control group in /sys.
-_OF_THE_KERNEL = ("/dev", "/proc", "/sys")
 
 
 class Seal(NamedTuple):
@@ -32,6 +32,8 @@ class Seal(NamedTuple):
     writable: Sequence[str]  #: directories of the agent
     readable: Sequence[str]  #: those that are missing are passed over
     python: str = ""  #: an interpreter whose `python_paths` are readable too
+    #: Directories of the job's own search paths. A loader would pass over a closed one, and take other code.
+    searched: Sequence[str] = ()
 
     @classmethod
     def decode(cls, text: bytes) -> Seal:
@@ -56,12 +58,17 @@ def empty_places(scratch: str, trash: str) -> None:
 def enter(seal: Seal) -> dict[bytes, bytes]:
     """Seals the calling process for good, and returns the variables that name its places. It may hang.
 
-    Errors: OSError.
+    Errors: OSError, SpawnError.
     """
     for path in seal.writable:
         if not os.path.isdir(path):
             os.makedirs(path, 0o700, exist_ok=True)
     variables = {b"HOME": os.fsencode(seal.scratch + _HOME), b"TMPDIR": os.fsencode(short_tmpdir(seal.scratch + _TMP))}
     of_python = python_paths(seal.python) if seal.python else ()
-    landlock.allow_only(readable=(*seal.readable, *of_python), writable=(*seal.writable, *_OF_THE_KERNEL))
+    landlock.allow_only(readable=(*seal.readable, *of_python), writable=(*seal.writable, *KERNEL))
+    for directory in filter(os.path.isdir, seal.searched):
+        try:
+            os.close(os.open(directory, os.O_RDONLY))
+        except PermissionError:
+            raise SpawnError(f"{directory} is on a search path of the job, but it may not read there", 126) from None
     return variables

@@ -21,6 +21,7 @@ from depalma.agent.launch.plan import LaunchPlan, Process
 from depalma.agent.launch.variables import Source
 from depalma.agent.monitor.python_paths import python_paths
 from depalma.agent.monitor.seal import Seal
+from depalma.agent.monitor.system_paths import SOFTWARE
 from depalma.agent.sandboxes.layout import account_variables
 from depalma.agent.scratch.feature import read_argument
 from depalma.agent.seals.stamps import Stamper
@@ -29,8 +30,6 @@ from depalma.model import AttemptRef
 from depalma.model.protocols.agents import Assignment, JobTemplate
 from depalma.model.submission.reads import read_paths, reads_problem, stamps_bytes
 
-#: The host's own software, besides the agent's Python and the setting `software_folders`.
-SYSTEM = ("/bin", "/etc", "/lib", "/lib32", "/lib64", "/opt", "/sbin", "/usr")
 #: Below the directory of its plan, a worker unpacks modules, moves the files of its calls, and stores their results.
 _OF_WORKERS = ("scratch/shipped", "staged", "output", "trash", "blobs/out")
 
@@ -62,7 +61,7 @@ class SealFeature(Feature):
         # The file in /etc is often a link, and its target is replaced whenever the network changes.
         name_servers = os.path.dirname(os.path.realpath("/etc/resolv.conf"))
         packages = (os.path.dirname(package) for package in lent_packages().values())
-        found = *SYSTEM, name_servers, *python_paths(sys.executable), *packages
+        found = *SOFTWARE, name_servers, *python_paths(sys.executable), *packages
         self._software = tuple(dict.fromkeys((*found, *map(os.path.expanduser, software_folders))))
 
     def add_to(self, plan: LaunchPlan) -> None:
@@ -83,7 +82,10 @@ class SealFeature(Feature):
         readable.append(f"{root}/people/{plan.user}/given" if plan.user else f"{root}/blobs/cache")
         if not is_in_image:
             readable += (*self._software, str(runtime_directory(root)), str(EnvironmentDirectory(root, plan.user).own))
-        return Seal(plan.scratch, writable, readable)
+        # A function brings the modules that its caller has found there.
+        names = ("LD_LIBRARY_PATH",) if plan.job.is_function else ("LD_LIBRARY_PATH", "PYTHONPATH")
+        entries = (entry for name in names for entry in plan.variables.submitted.get(name, "").split(":"))
+        return Seal(plan.scratch, writable, readable, searched=list(filter(os.path.isabs, entries)))
 
     def _sealed(self, plan: LaunchPlan, seal: Seal | None, process: Process) -> Process:
         """Returns a process with its seal and the paths of `--reads`, which an image shows also without a seal."""
@@ -91,6 +93,7 @@ class SealFeature(Feature):
         argument = read_argument(given, self._root / "blobs" / "cache") if given and plan.spec.reads else None
         paths = read_paths(plan.spec, argument)
         reads = [os.fsdecode(one.path) for one in paths if one.path.startswith(b"/") and not one.is_python]
+        reads += (target for one in paths for target in plan.job.link_targets.get(one, ()))
         if seal is not None and plan.interpreter != sys.executable:
             seal = seal._replace(python=plan.interpreter)
         return process._replace(seal=seal, reads=reads)
@@ -128,15 +131,19 @@ class SealChecks:
         attempt = self._core.attempts.get(ref)
         if attempt is None:
             return "the attempt has ended"
-        given, is_command = attempt.argument, not attempt.job.is_function
+        given, job, is_command = attempt.argument, attempt.job, not attempt.job.is_function
         try:
             if is_command and given.argument_blob:
                 await self._blobs.have(given.argument_blob, FETCH_FOR_S)
             argument = read_argument(given, self._blobs.cache.directory) if is_command else None
-            paths = read_paths(attempt.job.spec, argument)
+            paths = read_paths(job.spec, argument)
             # Short tasks start by the look at the end of the one before. What that misses, their own end shows.
-            job, user = attempt.job.id, attempt.job.template.proven_user
-            found = await self._stamper.stamps(paths, job, user, may_be_recent=not has_run)
+            for may_be_recent in (False,) if has_run else (True, False):
+                found = await self._stamper.look(paths, job.id, job.template.proven_user, may_be_recent=may_be_recent)
+                now = [found[one].stamp for one in paths]
+                if not (problem := reads_problem(paths, given.stamps, now, has_run=has_run)):
+                    break
         except (DepalmaError, OSError, ValueError) as error:
             return printable(f"the paths that it reads cannot be looked at: {error}")
-        return printable(reads_problem(paths, given.stamps, found, has_run=has_run))
+        job.link_targets |= {one: found[one].link_targets for one in paths if found[one].link_targets}
+        return printable(problem)

@@ -1,7 +1,8 @@
 """A worker's copy of a project snapshot, in which its functions run.
 
 A copy for each call would cost far more than a short call does. So calls share one, and what a call has written there
-is moved to its scratch directory afterwards, where it is treated like the files of any other task.
+is moved to its scratch directory afterwards, where it is treated like the files of any other task. Modules have
+their place in it even if a call has a copy of its own, with its inputs; it then shows those by links.
 """
 
 from __future__ import annotations
@@ -44,17 +45,38 @@ class ProjectCopy:
         self._originals = entries_of(self._tree)
         self._copied: dict[str, Version] = {}
         self.spared: Container[str] = ()  #: the files that stay, whatever is written to them
+        self._links: list[str] | None = None  #: to the files of the running call, if it has a copy of its own
         self._look_s = process_time() - began_s
         shutil.rmtree(self.top, ignore_errors=True)  # of a worker with this number that ended with its lease
         self._restore(self._originals)
+
+    def show_scratch(self, checkpoint: str) -> None:
+        """Makes the copy equal to a call's prepared scratch directory, until `clean`. Errors: OSError.
+
+        Otherwise a path that is made from `__file__` would find the project's old file in place of an input.
+        """
+        given, self._links = entries_of(self._scratch), []
+        for name in sorted(self._originals.keys() - given.keys()):  # They lie in a directory that an output replaces.
+            _remove(f"{self.top}/{name}")
+        own, linked = entries_of(self.top), "/"
+        for name, found in given.items():  # A directory comes right before its contents.
+            is_equal = name in own and _looks(own[name]) == _looks(found) and found.path != checkpoint
+            if not (is_equal or name.startswith(linked) or name in self.spared):
+                _remove(path := f"{self.top}/{name}")
+                os.symlink(found.path, path)
+                self._links.append(path)
+                linked = f"{name}/"
 
     def clean(self, took_s: float) -> None:
         """Moves new and changed files to the scratch directory, and puts the originals back. Errors: OSError.
 
         After a very short call, this happens only if its working directory has got or lost an entry.
         """
-        if took_s < _LOOK_FACTOR * self._look_s and os.lstat(self.start).st_mtime_ns == PAST_NS:
+        links, self._links = self._links, None
+        if links is None and took_s < _LOOK_FACTOR * self._look_s and os.lstat(self.start).st_mtime_ns == PAST_NS:
             return
+        for path in filter(os.path.islink, links or ()):
+            os.unlink(path)
         missing = dict(self._originals)
         for name, found in entries_of(self.top).items():
             # New directories stay, since a module may have made them when it was imported.
@@ -83,6 +105,20 @@ def entries_of(directory: str) -> dict[str, Found]:
     from depalma.common.files.walker import walk
 
     return {found.name: found for found in walk(directory, lambda name, _: os.path.basename(name) == "__pycache__")}
+
+
+def _looks(found: Found) -> tuple[int, int] | None:
+    """Returns the size and the time of a file, by which rsync too tells copies apart; None for a directory."""
+    return None if found.is_directory else (found.status.st_size, found.status.st_mtime_ns)
+
+
+def _remove(path: str) -> None:
+    import shutil
+
+    if os.path.isdir(path) and not os.path.islink(path):
+        shutil.rmtree(path)
+    elif os.path.lexists(path):
+        os.unlink(path)
 
 
 def version_of(status: os.stat_result) -> Version:

@@ -167,6 +167,8 @@ class Worker:
         try:
             if job is not self._entered:
                 self._enter(job)
+            if self._project is not None and task.inputs:
+                self._project.show_scratch(job.checkpoint)
         except (OSError, ValueError) as error:
             failure = Outcome(error=f"the environment or the code of the task cannot be set up: {error!r}")
             self._answer(task, failure, None, started_at)
@@ -256,8 +258,7 @@ class Worker:
             if loss is not None:
                 outcome = outcomes.with_lost_output(outcome, loss)
         if self._project is not None:
-            # A module may have written an output beside itself, which must leave with this call however short it was.
-            self._project.clean(float("inf") if self.jobs[task.job_key].outputs else time() - started_at)
+            self._project.clean(time() - started_at)
         if self._prepared_in_project:
             self._prepared_in_project.share_with_first_call(self.scratch)
         left_files = self._renew_scratch(task.keep_scratch)

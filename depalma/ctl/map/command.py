@@ -213,7 +213,6 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
     if headings and not options["literal_braces"]:
         _refuse_replacements_in_paths(options, headings)
         words = tuple(with_positions(word, headings) for word in words)
-        ctx.params["reads"] = tuple(with_positions(path, headings) for path in options["reads"])
         if not follows_dashes(ctx):
             _refuse_shell_words(words)
     options["tagstring"] = with_positions(options["tagstring"] or "", headings)

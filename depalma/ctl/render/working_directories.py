@@ -123,7 +123,10 @@ def notes(session: CliSession, job: JobViewJson, directories: JobDirectoriesJson
         lines.append(f"job {job['id']} ran in {SCRATCH} on {listed(hosts, limit=5)}, where {why}")
     is_scratch = hosts or not (directories["cwd"] or directories["submit_dir"])
     if is_scratch and failure and re.search(_MISSING_FILE, f"{failure.get('cause')}\n{failure.get('stderr')}"):
-        lines.append(_where_files_are(session.run(job_routes.job(job["id"]))))
+        lines.append(_where_files_are(whole := session.run(job_routes.job(job["id"]))))
+        outputs = (whole["asked"] or {}).get("outputs", ()) if _has_project_files(whole) else ()
+        if named := [path for path in outputs if f"{path}/" in f"{failure.get('cause')}\n{failure.get('stderr')}"]:
+            lines.append(f"{clean(named[0])}/ starts empty, since --output names it; --input sends what is to be there")
     if directories["has_outputs"]:
         lines.append(f"get the output files with: depalmactl result {job['id']} --output DIR")
     elif directories["has_checkpoint"]:  # Beside outputs, a checkpoint is only the way to them.

@@ -261,7 +261,10 @@ def _taken_from(source: Job, dependency: Dependency, names: Names | None, *, onl
         )
         for host, left in files.left.items()
     )
-    if entries and (paths := replaced_paths(source.spec)):
+    if entries and not is_one_task and target.partition("/")[0] not in (".", ".."):
+        # The project may have the directories of more tasks there, from an earlier run.
+        entries[0] = replace(entries[0], replaces=(".",), task_directories=(target,))
+    elif entries and (paths := replaced_paths(source.spec)):
         directories = tuple(_below(target, directory) for directory in files.directories)
         entries[0] = replace(entries[0], replaces=paths, task_directories=directories)
     yield from entries

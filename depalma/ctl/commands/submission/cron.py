@@ -95,7 +95,7 @@ def add(
     """Submit a command or a script on a schedule.
 
     CRON is 'MINUTE HOUR DAY MONTH WEEKDAY', or a word such as @daily. A script or a project is stored as it is now,
-    so later edits do not change the schedule's jobs.
+    so the schedule's jobs never run a later edit.
     """
     session: CliSession = ctx.obj
     for name in given_values(options):

@@ -246,6 +246,8 @@ def attend(session: CliSession, job: int, task: int = 0, *, explains_members: bo
             click.echo(f"job {job} {view['state']}: {why}", err=True)
         else:
             session.narrate(f"job {job} {view['state']}: {why}")
+    elif view["tasks"]["reused"]:
+        session.narrate(ending(view, with_reason=False))
     if gaps:
         incomplete = failures.Failure(clean("; ".join(gaps)), code=INCOMPLETE)
         if view["state"] == "succeeded":

@@ -12,7 +12,7 @@ from depalma.master.leader.agent_queries import AgentQueries
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.eligibility import suits
-from depalma.model.submission.reads import NO_STAMP, ReadPath
+from depalma.model.submission.reads import ABSENT, NO_STAMP, ReadPath
 
 #: Some hosts may lack a disk. But a misspelt path must not be looked for on a thousand.
 _HOSTS_ASKED = 3
@@ -38,9 +38,10 @@ async def stamps_of(
         if not missing or answers == _HOSTS_ASKED:
             break
         for some in batched(missing, _PATHS_AT_ONCE, strict=False):
-            found |= (answer := await queries.stamps(host.name, some, job.proven_user))
+            answer = await queries.stamps(host.name, some, job.proven_user)
+            found |= {one: stamp for one, stamp in answer.items() if stamp != NO_STAMP}
         answers += bool(answer)
-        missing = [one for one in missing if found[one] == NO_STAMP]
+        missing = [one for one in missing if found[one] in (NO_STAMP, ABSENT)]
     if missing and not answers:
         raise (OSError if hosts else NoHost)(f"no host has looked at {missing[0].text}")
     return found

@@ -35,7 +35,6 @@ from depalma.model.machines.gpu_fractions import parts_of
 from depalma.model.output.progress import AXES
 from depalma.model.software.images import IMAGE_COMMAND, image_problem
 from depalma.model.submission.arrays import MAX_HOSTS, MAX_LISTED_INDICES
-from depalma.model.submission.map_template import REPLACEMENT
 from depalma.model.submission.reuse import reuse_problem
 
 MAX_REQUEST = 200
@@ -225,7 +224,7 @@ def _each_file_problem(spec: JobSpec) -> LogCommandRejected | None:
 
 def _reuse_problem(spec: JobSpec) -> LogCommandRejected | None:
     is_map = spec.kind == "command" and (spec.arguments is not None or spec.open or spec.each_file is not None)
-    are_absolute = all(path.startswith("/") or (is_map and REPLACEMENT.match(path)) for path in spec.reads)
+    are_absolute = all(path.startswith(("/", "{") if is_map else "/") for path in spec.reads)
     if not are_absolute or len(spec.reads) > MAX_GLOBS or _too_long(spec.reads):
         return bad_field("reads", list(spec.reads), f"up to {MAX_GLOBS} absolute paths; in a map of commands also {{}}")
     problem = reuse_problem(spec)
