@@ -35,6 +35,7 @@ nav:
       - Jobs:
           - guide.md
           - reference/tasks.md
+          - reference/files.md
           - map.md
           - jobs/pipelines.md
           - jobs/reuse.md

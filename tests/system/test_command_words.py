@@ -61,7 +61,7 @@ def test_all_commands_read_the_same_words_alike(call, words):
     schedule = json.loads(call(f"-o json cron add yearly @yearly {filled}").stdout)
     call("cron rm yearly")
     assert schedule["command"] == json.loads(call("-o json show last").stdout)["command"]
-    assert ("inputs" in schedule["spec"]) == schedule["spec"].get("script", False)
+    assert "inputs" not in schedule["spec"]
     assert call(f"map --print {words} ::: hello").stdout == "hello\n"
     assert call(f"map --print {words.replace('{}', '{.}')} ::: hello.txt").stdout == "hello\n"
     call(f"submit --wait {filled}")

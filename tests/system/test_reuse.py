@@ -13,6 +13,8 @@ import pytest
 
 from tests.system.one_master import cluster_of_two_hosts  # noqa: F401
 
+#: A shared Python counts by its files, and looking at all those of the tests' own would take most of the time.
+SMALL_PYTHON = "/usr/bin/python3"
 GRAPH = """\
 reuse: true
 jobs:
@@ -59,7 +61,7 @@ def test_a_pipeline_runs_only_what_an_edit_has_changed(ctl, value, witness, tmp_
     files = {"graph.yaml": GRAPH, "raw.txt": "A\nB\nA\n", "clean.sh": "tr A-Z a-z < raw.txt > clean.txt\n"}
     for name, text in {**files, "report.sh": "cat */*.count\n"}.items():
         (tmp_path / name).write_text(text)
-    submit = ("submit", "-f", "graph.yaml", "--project", ".", "--python", sys.executable)
+    submit = ("submit", "-f", "graph.yaml", "--project", ".", "--python", SMALL_PYTHON)
 
     def run():
         jobs = ctl(*submit, "--wait").stdout.split()

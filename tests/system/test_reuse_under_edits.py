@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import os
 import random
-import sys
 
 import pytest
 
@@ -17,7 +16,7 @@ from tests.support import other_account
 from tests.support.outside_edits import check_random_edits, outside_directory
 from tests.support.seeds import SEED
 from tests.system.calm import CALM, START_S
-from tests.system.test_reuse import witness  # noqa: F401
+from tests.system.test_reuse import SMALL_PYTHON, witness  # noqa: F401
 
 pytestmark = pytest.mark.long
 ROUNDS = 8
@@ -88,7 +87,7 @@ def test_only_what_an_edit_reaches_runs(cluster, ctl, witness, tmp_path, tmp_pat
 
     def run(*, reuse, loses_leader=False):
         pipeline.write(reuse=reuse)
-        jobs = ctl("submit", "--project", ".", "--python", sys.executable, "-f", "graph.yaml").stdout.split()
+        jobs = ctl("submit", "--project", ".", "--python", SMALL_PYTHON, "-f", "graph.yaml").stdout.split()
         if loses_leader:
             leader = cluster.leader()
             cluster.kill(leader)

@@ -220,7 +220,6 @@ def test_a_result_of_an_empty_stdin_does_not_stand_for_one_that_was_not_sent(env
     assert (count(stdin=subprocess.DEVNULL), count(input=b"1\n")) == (0, 1)
 
 
-@pytest.mark.long
 def test_stamps_wait_for_a_host_and_outlast_the_leader(cluster, client, data, wait_until):
     def submit(*words):
         return client.command(["ls", str(data), *words], reuse=True, reads=data)

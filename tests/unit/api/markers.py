@@ -22,6 +22,7 @@ _FORMS = {
     "attachments.data": _DIGEST,
     "hub.listing": _DIGEST,
     "hub.commit": "{}" + "0" * (40 - _MARKER_CHARACTERS),
+    "spec.reads": "/{}",
     "data.name": "hf://lab/{}/weights",
 }
 #: Fields that allow only certain words, which then serve as their markers.

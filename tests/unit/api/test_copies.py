@@ -210,7 +210,7 @@ async def test_a_user_previews_and_submits_an_edited_script(bench, reuse: bool) 
 
 def test_only_its_owner_is_shown_the_text_of_a_script_and_nobody_its_path() -> None:
     text = Payload(digest="0" * 64)
-    spec = JobSpec(kind="command", script=Script(name="s", text=text, path="/home/s"))
+    spec = JobSpec(kind="command", script=Script(name="s", text=text, path="/lab/s"))
     assert shown_to(Audience.EVERYBODY, spec).script is False
     assert shown_to(Audience.READERS, spec).script == Script(name="s")
     assert shown_to(Audience.OWNER, spec).script == Script(name="s", text=text)

@@ -114,7 +114,7 @@ async def test_each_caller_gets_the_actions_that_are_theirs(bench) -> None:
     for name, role in {"ann": "user", "bob": "user", "ada": "admin", "vera": "viewer"}.items():
         token = (await bench.post("/v1/users", {"name": name, "role": role}, 201))["token"]
         headers[name] = {"Authorization": f"Bearer {token}"}
-    spec = {"kind": "command", "argv": ["true"], "outputs": ["out"]}
+    spec = {"kind": "command", "argv": ["true"], "outputs": ["**"]}
     await bench.post("/v1/jobs", spec, 201, headers=headers["ann"])
 
     async def actions(name: str) -> set[str]:
