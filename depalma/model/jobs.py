@@ -439,8 +439,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
         nested=False, help="Do not run a task whose command, code and inputs equal those of an earlier one with "
         "this option: take its result. Tasks can then read only what they are given.")] = False
     reads: Annotated[tuple[str, ...], Option("--reads PATH", "texts", "files", label="Reads", not_in=("notebook",),
-        help="Let tasks with --reuse read this file or directory of a shared disk. It counts by its names, sizes and "
-        "times. With {}, each task of a map has its own.")] = ()
+        nested=False, help="Let tasks with --reuse read this file or directory of a shared disk. It counts by its "
+        "names, sizes and times. With {}, each task of a map has its own.")] = ()
     # fmt: on
 
     def __post_init__(self) -> None:
