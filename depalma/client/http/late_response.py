@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Buffer, Callable, Mapping
+from collections.abc import Callable, Mapping
 from io import BufferedReader, RawIOBase
+from typing import TYPE_CHECKING
 
 from depalma.client.http.response import PIECE_BYTES, BadResponse, HttpResponse
+
+if TYPE_CHECKING:  # Clients in images and projects may run on Python 3.11, which lacks it.
+    from collections.abc import Buffer
 
 
 def inner_response(
