@@ -17,7 +17,7 @@ import time
 from statistics import median
 from typing import Any
 
-import psutil
+import psutil  # bin/quickstart makes a .venv with it
 from rows import print_row
 
 from depalma import Client, LocalCluster

@@ -112,7 +112,7 @@ def test_a_random_directory_arrives_as_it_left(
 def test_the_files_of_a_failed_task_arrive_as_they_left(client: Client, ctl: Call, tmp_path: Path) -> None:
     job = shell(client, f"{DESCRIBE} d 3; exit 1", outputs=["d"]).wait(120)
 
-    ctl("result", str(job.id), "--output", "got")
+    ctl("result", f"{job.id}.0", "--output", "got")
 
     files = {name: facts for name, facts in json.loads(job.logs()).items() if "contents" in facts}
     assert {name: facts for name, facts in describe(f"{tmp_path}/got/d").items() if "contents" in facts} == files

@@ -131,7 +131,7 @@ def test_look_into_a_running_job_and_let_a_colleague_in(terminal, work, client, 
 
     terminal.run("cancel long")
     wait_until(lambda: job.tasks()[0].left_files)
-    terminal.run(offered("result", terminal.run("show long")))
+    terminal.run(offered("result", terminal.run("show long")), code=1)  # The files of a cancelled job are not whole.
     assert (work / "DIR" / "log.csv").read_text() == "0.5\n"
 
 

@@ -51,7 +51,8 @@ def rounded(value: object) -> object:
     if isinstance(value, float):
         return round(value, 3)
     if isinstance(value, dict):
-        return {key: rounded(each) for key, each in value.items() if key not in ("outputs", "checkpoint", "archived")}
+        left_out = "outputs", "checkpoint", "archived", "left_files"
+        return {key: rounded(each) for key, each in value.items() if key not in left_out}
     return [rounded(each) for each in value] if isinstance(value, list | tuple) else value
 
 
