@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from depalma.model.software.function_names import find, name_of
 from depalma.shipping import initializer, loaded_functions, pickling, repeatable, results
 from depalma.shipping.large_data import REPEATED_BYTES
-from depalma.shipping.pickling import PROTOCOL, Nested, Packed
+from depalma.shipping.pickling import PROTOCOL, Dump, Nested, Packed
 
 if TYPE_CHECKING:
     from depalma.shipping.user_code import UserCode, Version
@@ -34,9 +34,9 @@ def python_version() -> str:
 
 def dumps(value: object, name: str = "the function", *, stored: bool = False, reuse: bool = False) -> bytes:
     """Returns the pickle of any value. Errors: those of pickling, with the part of `name` that is to blame."""
-    if reuse:
-        return _repeatably(lambda: dumps(value, name, stored=stored))
     try:
+        if reuse:
+            return _repeatably(lambda into: pickling.dumps(value, into=into))
         return pickling.dumps(value, stored=stored)
     except Exception as error:
         _explain(error, {name: value})
@@ -55,26 +55,29 @@ def pack_call(
 
     `pickled_function` is given if the function was pickled on its own: it may want more of the arguments' classes.
     """
-    if reuse:
-        return _repeatably(lambda: pack_call(function, arguments, keywords, pickled_function), pickled_function)
-    if function is None and not keywords and _SCALARS.issuperset(map(type, arguments)):
+    # A lone scalar has only one pickle, and so needs no fingerprint.
+    may_be_plain = function is None and not keywords and (not reuse or len(arguments) == 1)
+    if may_be_plain and _SCALARS.issuperset(map(type, arguments)):
         data = pickle.dumps((None, arguments, keywords), PROTOCOL)
         if len(data) < REPEATED_BYTES:
             return data
+    pack = partial(pickling.dumps_call, function, arguments, keywords, getattr(pickled_function, "extras", None))
     try:
-        return pickling.dumps_call(function, arguments, keywords, getattr(pickled_function, "extras", None))
+        return _repeatably(pack, pickled_function) if reuse else pack()
     except Exception as error:
         named = {f"args[{position}]": value for position, value in enumerate(arguments)}
         _explain(error, {"the function": function, **named, **keywords})
         raise
 
 
-def _repeatably(pack: Callable[[], bytes], pickled_function: bytes = b"") -> bytes:
+def _repeatably(pack: Callable[[type[Dump]], bytes], pickled_function: bytes = b"") -> bytes:
     """Returns the pickle that `pack` makes, in the form for a job with `reuse`. A call gives its `pickled_function`."""
+    from depalma.shipping import fingerprints  # Most programs do without it.
+
     keys = dict(getattr(pickled_function, "future_keys", None) or {})
     token = repeatable.future_keys.set(keys)
     try:
-        pickled = pack()
+        pickled = fingerprints.with_fingerprint(pack)
     finally:
         repeatable.future_keys.reset(token)
     if keys:

@@ -56,6 +56,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self.slots: dict[Slot, object] = {}  #: the globals and class attributes that the pickle has
         self.extras = Extras()  #: those that are sent
         self.wanted_extras = Extras()
+        self.names_files = True  #: False for a fingerprint
         #: May give the reduction of any object that is no function, class or module.
         self.reduce_first: Callable[[object], Reduction | None] = lambda _: None
         self._script = vars(sys.modules["__main__"])
@@ -81,7 +82,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if kind is FunctionType and value.__module__ == _CLOUDPICKLE:
             return NotImplemented
         if kind is FunctionType or issubclass(kind, type):
-            if kind is not FunctionType and repeatable.future_keys.get() is not None:
+            if kind is not FunctionType:
                 repeatable.give_id(value)
             reduced = super().reducer_override(value)
             if reduced is not NotImplemented:
@@ -124,8 +125,6 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         3.1.3.
         """
         make, fields = self.dispatch_table[CodeType](code)
-        if repeatable.future_keys.get() is not None:
-            fields = tuple(repeatable.with_sorted_sets(one) if one is code.co_consts else one for one in fields)
         return make, tuple(code.co_filename if type(one) is str and one == "<dynamic-code>" else one for one in fields)
 
     def _reduce_function(self, function: FunctionType, reduced: Reduction) -> Reduction:
@@ -154,7 +153,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             namespace = self._shared_globals(owner, namespace)
             named = dict.fromkeys(code_scan.facts_of(code).named_globals, MISSING) | fields["__globals__"]
             self.slots |= {(owner, name): value for name, value in named.items()}
-        fill = step("fill_function", fill, code_scan.source_of(code, code.co_filename))
+        source = code_scan.source_of(code, code.co_filename)
+        fill = step("fill_function", fill, source if self.names_files or source is None else source[1:])
         if self._is_named(function, function.__qualname__):
             make, fill = step("make_named", make, function.__qualname__), step("fill_named", fill)
         return make, (code, namespace, name, defaults, closure), state, None, None, fill

@@ -44,6 +44,7 @@ class Packed(bytes):
     is_read_only = False  #: how its large arrays arrive
     has_bytecode = False
     has_definitions = False  #: functions or classes that go by value
+    versions = b""  #: of the globals and class attributes in it (versions.py)
     extras: Extras | None = None  #: what its functions want to have of the classes that they are given
     code: Version | None = None  #: the user code that it runs with, once that is chosen
     parts: tuple[list[Piece], list[Blob | Packed]] | None = None  #: the pickle that it stands for, and its buffers
@@ -57,6 +58,8 @@ class Nested:
     _step = ""
     #: The user holds it in place of the value, and may have put it into a set.
     is_placeholder = False
+    #: What it counts by in a call with `reuse`, once there has been one (fingerprints.py).
+    _fingerprint = b""
 
     def _opener(self) -> Callable[[bytes], Any]:
         """Returns the function that the worker calls on `data` to get the value back."""
@@ -93,40 +96,45 @@ class ResultOfTask(Nested):
         self.data = data
 
 
-def dumps(value: object, *, stored: bool = False) -> bytes:
+def dumps(value: object, *, stored: bool = False, into: type[Dump] | None = None) -> bytes:
     """Returns the pickle of any value; what a worker cannot import (`__main__`, lambdas) is pickled by value.
 
-    `stored`: it is known to be used often, and its arrays arrive read-only. Errors: whatever pickling raises.
+    `stored`: it is known to be used often, and its arrays arrive read-only. `into` is for `fingerprints.py`.
+    Errors: whatever pickling raises.
     """
+    new_dump = functools.partial(into or Dump, stored)
     is_of_script = type(value) is types.FunctionType and value.__module__ == "__main__"
-    plain = None if is_of_script else _dumps_plain(value, stored)
-    return plain or _dumps_by_value(value, stored, None)
+    plain = None if is_of_script else _dumps_plain(value, new_dump())
+    return plain or _dumps_by_value(value, new_dump, None)
 
 
-def dumps_call(function: object, arguments: object, keywords: object, extras: Extras | None = None) -> bytes:
+def dumps_call(
+    function: object, arguments: object, keywords: object, extras: Extras | None = None, into: type[Dump] | None = None
+) -> bytes:
     """Returns the pickle of a call.
 
     A `function` of None means the job's own function, and `extras` are what that function needs of the arguments'
     classes.
     """
-    plain = _dumps_plain((function, arguments, keywords), stored=False)
+    new_dump = functools.partial(into or Dump, False)
+    plain = _dumps_plain((function, arguments, keywords), new_dump())
     if plain is not None:
         return plain
     if function is None:
         # The definitions in the arguments join those of the function, so that has to be loaded before them.
         function = Applied(step("job_function", types.NoneType))
-    return _dumps_by_value((function, arguments, keywords), False, extras)
+    return _dumps_by_value((function, arguments, keywords), new_dump, extras)
 
 
-def _dumps_plain(value: object, stored: bool) -> bytes | None:
+def _dumps_plain(value: object, dump: Dump) -> bytes | None:
     """Pickles a value with the standard pickler, which avoids importing cloudpickle.
 
     Returns None if anything in the value has to go by value.
     """
     if _by_value_wanted():
         return None
-    dump = _Dump(stored)
     pickler = _PlainPickler(dump, PROTOCOL, buffer_callback=dump.stays_inside)
+    dump.prepare(pickler)
     pickler.found = dump
     try:
         pickler.dump(value)
@@ -135,29 +143,37 @@ def _dumps_plain(value: object, stored: bool) -> bytes | None:
     return None if dump.sizes_at_risk(pickler) else dump.result()
 
 
-def _dumps_by_value(value: object, stored: bool, extras: Extras | None, *, has_sizes: bool = False) -> bytes:
+def _dumps_by_value(
+    value: object, new_dump: Callable[[], Dump], extras: Extras | None, *, has_sizes: bool = False
+) -> bytes:
     """Pickles a value with cloudpickle.
 
     It starts over if the first pass finds that extras, or the sizes of sets with futures, have to be sent too.
     """
     from depalma.shipping import by_value, versions  # importing cloudpickle takes time, and many programs do without it
 
-    dump = _Dump(stored)
+    dump = new_dump()
     pickler = by_value.Pickler(dump, PROTOCOL, buffer_callback=dump.stays_inside)
+    dump.prepare(pickler)
+    pickler.names_files = dump.is_sent
     pickler.reduce_first = dump.reduce_object
     pickler.extras = pickler.wanted_extras = extras or by_value.Extras()
     pickler.dump(value)
     if pickler.wanted_extras != pickler.extras:
-        return _dumps_by_value(value, stored, pickler.wanted_extras, has_sizes=has_sizes)
+        return _dumps_by_value(value, new_dump, pickler.wanted_extras, has_sizes=has_sizes)
     if not has_sizes and (sizes := dump.sizes_at_risk(pickler)):
         checked = Applied(step("check_sizes", operator.itemgetter(0)), (value, sizes))
-        return _dumps_by_value(checked, stored, extras, has_sizes=True)
+        return _dumps_by_value(checked, new_dump, extras, has_sizes=True)
     dump.modules |= pickler.modules
     dump.has_bytecode |= pickler.has_bytecode
     dump.has_definitions |= pickler.has_bytecode or pickler.has_classes
     dump.extras = pickler.extras
     data = dump.result()
-    return _prefixed(versions.prefix_for(bytes(data), pickler.slots, _reduce_to_bytes), data) if pickler.slots else data
+    if not (pickler.slots and dump.is_sent):
+        return data
+    packed = as_packed(data)
+    packed.versions = versions.prefix_for(bytes(data), pickler.slots, _reduce_to_bytes)
+    return prefixed(packed.versions, packed)
 
 
 def _reduce_to_bytes(value: Any) -> tuple[Any, ...] | None:
@@ -167,10 +183,12 @@ def _reduce_to_bytes(value: Any) -> tuple[Any, ...] | None:
     return (bytes, (bytes(value.data),)) if issubclass(type(value), Nested) else None
 
 
-def _prefixed(prefix: bytes, data: bytes) -> Packed:
+def prefixed(prefix: bytes, data: bytes) -> bytes:
     """Returns a pickle with further opcodes before it."""
+    if not isinstance(data, Packed):
+        return prefix + data
     packed = Packed(prefix + data)
-    vars(packed).update(vars(as_packed(data)))
+    vars(packed).update(vars(data))
     if packed.parts is not None:
         packed.parts = [prefix, *packed.parts[0]], packed.parts[1]
     return packed
@@ -183,14 +201,19 @@ def as_packed(data: bytes) -> Packed:
 
 def self_contained(data: bytes) -> bytes:
     """Returns the pickle with all its data in it, so that any program can load it."""
-    if not isinstance(data, Packed) or data.parts is None:
-        return bytes(data)
-    pieces, buffers = data.parts
-    whole = b"".join(one if isinstance(one, bytes) else one.blob.data[one.begin : one.end] for one in pieces)
+    whole, buffers = with_buffers(data)
     if not buffers:
         return whole
-    given = [bytearray(one.data) if isinstance(one, Blob) else self_contained(one) for one in buffers]
-    return pickle.dumps(Applied(functools.partial(pickle.loads, buffers=given), whole), PROTOCOL)
+    return pickle.dumps(Applied(functools.partial(pickle.loads, buffers=[*map(bytearray, buffers)]), whole), PROTOCOL)
+
+
+def with_buffers(data: bytes) -> tuple[bytes, list[bytes]]:
+    """Returns the pickle with its attachments in their places, and the buffers that `pickle.loads` needs for it."""
+    if not isinstance(data, Packed) or data.parts is None:
+        return bytes(data), []
+    pieces, buffers = data.parts
+    whole = b"".join(one if isinstance(one, bytes) else one.blob.data[one.begin : one.end] for one in pieces)
+    return whole, [one.data if isinstance(one, Blob) else self_contained(one) for one in buffers]
 
 
 def _assembly(pieces: list[Piece], buffers: list[Blob | Packed], *, read_only: bool) -> bytes:
@@ -216,8 +239,10 @@ def _by_value_wanted() -> bool:
     return bool(cloudpickle.list_registry_pickle_by_value())
 
 
-class _Dump:
+class Dump:
     """One run of a pickler: its file, and what it found."""
+
+    is_sent = True
 
     def __init__(self, stored: bool) -> None:
         self.modules: set[str] = set()
@@ -230,7 +255,13 @@ class _Dump:
         self._large_bytes = REPEATED_BYTES if stored else LARGE_BYTES
         self._buffers: list[Blob | Packed] = []
         self._written: list[Any] = []
-        self.write = self._written.append
+
+    def prepare(self, pickler: pickle.Pickler) -> None:
+        """Lets a subclass set the pickler's hooks."""
+
+    def write(self, data: Any, /) -> None:
+        """Keeps what the pickler writes as it is, so that large buffers are not copied."""
+        self._written.append(data)
 
     def result(self) -> bytes:
         """Returns the pickle that was written, with its large parts as attachments.
@@ -363,7 +394,7 @@ class _PlainPickler(pickle.Pickler):
     value.
     """
 
-    found: _Dump
+    found: Dump
 
     def reducer_override(self, value: Any) -> Any:
         """Notes each value's module. Errors: PicklingError if it needs the script, so that cloudpickle takes over."""

@@ -23,7 +23,7 @@ from typing import Any
 
 import cloudpickle
 
-from depalma.shipping import by_value, repeatable, script, script_classes, standard_objects
+from depalma.shipping import by_value, script, script_classes, standard_objects
 from depalma.shipping.large_data import LARGE_BYTES, recent
 from depalma.shipping.rebuilding import Applied, step
 from depalma.shipping.script import Slot, Versions
@@ -38,14 +38,14 @@ _NOT_COPIED = (ModuleType, FunctionType, BuiltinFunctionType, MappingProxyType, 
 _MOST_MEMO_BYTES = 1 << 20
 _RECENT = 16
 #: By the pickle. An executor pickles its function at each `submit`, and mostly gets the same bytes.
-_recent_prefixes: dict[tuple[bytes, bytes, bool], bytes] = {}
+_recent_prefixes: dict[tuple[bytes, bytes], bytes] = {}
 #: A part of every version. With a new one, all globals count as changed, as they do for each `Parallel` of joblib.
 edition: ContextVar[bytes] = ContextVar("edition", default=b"")
 
 
 def prefix_for(data: bytes, values: dict[Slot, object], reduce_first: ReduceFirst) -> bytes:
     """Returns what has to stand before the pickle `data`, which holds these values, to give a worker their versions."""
-    key = data, edition.get(), repeatable.future_keys.get() is None
+    key = data, edition.get()
     prefix = _recent_prefixes.get(key)
     if prefix is None:
         if len(_recent_prefixes) >= _RECENT:
@@ -97,7 +97,7 @@ def _quick_version(name: str, value: object) -> bytes | None:
             return b"%x %a" % (_digest_of_code(value.__code__), owner)
     # Each call with a dataclass brings a dozen special attributes, which programs replace but do not change in place.
     is_special = name.startswith("__") and name.endswith("__")
-    return b"at %x" % id(value) if is_special and repeatable.future_keys.get() is None else None
+    return b"at %x" % id(value) if is_special else None
 
 
 def _sharing(hashers: dict[Slot, _Hasher]) -> list[list[Slot]]:

@@ -55,7 +55,10 @@ class Contents:
             if files.is_tree:
                 digest = await asyncio.to_thread(_digest_of_listing, await self.listing_of_tree(files.digest))
             else:  # An archive of an earlier release has no such digest, and equals only itself.
-                digest = gzip_blocks.digest_in(await self._head(files.digest)) or files.digest.encode()
+                digest = (
+                    gzip_blocks.digest_in(await self.head(files.digest, gzip_blocks.HEAD_BYTES))
+                    or files.digest.encode()
+                )
         self._digests[files] = digest
         if len(self._digests) > _REMEMBERED:
             self._digests.popitem(last=False)
@@ -82,11 +85,12 @@ class Contents:
                 self._indexes[digest] = index
             return index
 
-    async def _head(self, digest: str) -> bytes:
+    async def head(self, digest: str, size_bytes: int) -> bytes:
+        """Returns the first bytes of a blob. Errors: UNREADABLE."""
         if not is_chunked(digest):
-            return (await self._blobs.read(digest))[: gzip_blocks.HEAD_BYTES]
+            return (await self._blobs.read(digest))[:size_bytes]
         manifest = await self._manifest(digest)
-        parts = self._blobs.stream(manifest, 0, min(gzip_blocks.HEAD_BYTES, manifest.size_bytes))
+        parts = self._blobs.stream(manifest, 0, min(size_bytes, manifest.size_bytes))
         return b"".join([part async for part in parts])
 
     async def _manifest(self, digest: str) -> Manifest:

@@ -25,6 +25,7 @@ from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, versi
 from depalma.model import JobSpec, Payload
 from depalma.model.data.attachments import attached_to
 from depalma.model.data.each_file import own_paths
+from depalma.model.data.fingerprints import PREFIX_BYTES, fingerprint_in
 from depalma.model.data.module_origins import ORIGINS, Origins
 from depalma.model.jobs import OPTIONS, checkpoint_dependency, script_of
 from depalma.model.protocols.agents import JobOutput
@@ -119,6 +120,9 @@ class Given:
         for field, name in _PART_OF_FIELD.items():
             if (value := getattr(spec, field)) != getattr(_PLAIN_JOB, field):
                 fields.setdefault(name, {})[field] = value
+        if pickled := spec.function_pickle:
+            head = await self._contents.head(pickled.digest, PREFIX_BYTES) if pickled.digest else pickled.inline
+            fields["the function"]["function_pickle"] = fingerprint_in(head) or pickled
         if script := script_of(spec):  # A task in a scratch directory never sees where the original was.
             fields["the command"]["script"] = script.name
             fields["the script"] = {"script": replace(script, path="")}
@@ -187,7 +191,10 @@ class Given:
         """Returns a task's argument, its index unless it is not told that, and its rank in its gang."""
         job = self.job
         told = None if hides_position(job.spec) else job.spec.indices[index] if job.spec.indices else index
-        return await self.argument_of(index), told, (index - job.first) % (job.request.gang or 1)
+        argument = await self.argument_of(index)
+        if argument and job.spec.kind == "function":
+            argument = fingerprint_in(argument) or argument
+        return argument, told, (index - job.first) % (job.request.gang or 1)
 
     async def argument_of(self, index: int) -> bytes | None:
         payload, place = self.job.argument_of(index)
