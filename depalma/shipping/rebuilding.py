@@ -289,7 +289,9 @@ def _begin_members(default: Default, beginnings: list[tuple[Any, ...]], order: d
 def _set_early(default: Default, attributes: dict[str, Any], cls: type) -> None:
     """Sets attributes before the class is filled, because instances within its other attributes need them."""
     if id(cls) in _unfilled:
-        missing = {name: value for name, value in attributes.items() if name not in vars(cls)}
+        missing = {
+            name: value for name, value in attributes.items() if name not in vars(cls) or name == "__annotations__"
+        }
         class_building.set_attributes(cls, missing)
 
 
@@ -338,6 +340,42 @@ def _fill_class_of_worker(load: Load, class_id: str, cls: type, body: class_buil
         _sent_attributes[class_id] = set(body.attributes)
 
 
+# ---------------------------------------------------------------- annotations
+
+
+def _annotate(default: Default, entries: list[tuple[Any, ...]]) -> None:
+    """Completes the annotations of the pickle's definitions, or of those that the worker keeps in their place."""
+    from depalma.shipping import sent_annotations  # Only workers that need it pay for it.
+
+    load = running_load.get()
+
+    def complete() -> None:
+        for target, given, values, sources in entries:
+            held = target if load is None else load.original(target)
+            sources = sources if load is not None and load.joins_script else []
+            sent_annotations.complete(held, given, values, sources, is_call=load is not None and load.role != "stored")
+
+    if load is None:
+        complete()
+    else:
+        load.last_steps.append(complete)
+
+
+def _make_annotate(default: Default, given: dict[str, Any]) -> object:
+    """Returns an `__annotate__` that gives these annotations."""
+    from depalma.shipping import sent_annotations
+
+    return sent_annotations.SentAnnotations(given, [])
+
+
+def _annotation_globals(default: Default, namespace: dict[str, Any], values: dict[str, Any]) -> None:
+    """Brings globals that only annotations name."""
+    if (load := running_load.get()) is None:
+        default(namespace, values)
+    else:
+        _bring_globals(load, namespace, values)
+
+
 _STEPS: dict[str, Callable[..., Any]] = {
     "versions": _versions,
     "job_function": _job_function,
@@ -356,4 +394,7 @@ _STEPS: dict[str, Callable[..., Any]] = {
     "begin_members": _begin_members,
     "set_early": _set_early,
     "fill_class": _fill_class,
+    "annotate": _annotate,
+    "make_annotate": _make_annotate,
+    "annotation_globals": _annotation_globals,
 }
