@@ -11,7 +11,6 @@ import pickle
 import sys
 import types
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Any
 
 from depalma.shipping import code_scan, installed
@@ -21,7 +20,9 @@ from depalma.shipping.script import Slot
 from depalma.shipping.standard_objects import Reduction
 
 #: The interpreter, `abc`, `copyreg` and `class_building` make these anew for the copy.
-_NOT_SENT = frozenset({"__dict__", "__weakref__", "__slotnames__", "_abc_impl", "_member_map_", "__annotate_func__"})
+_NOT_SENT = frozenset({"__dict__", "__weakref__", "__slotnames__", "_abc_impl", "_member_map_"})
+#: What these hold is sent by `annotation_parts.py`.
+_ANNOTATIONS = frozenset({"__annotations__", "__annotations_cache__", "__annotate__", "__annotate_func__"})
 #: Unpickling an instance, or a set of instances, needs these.
 _USED_BY_PICKLE = ("__setstate__", "__hash__", "__eq__", "__dataclass_fields__")
 _METHOD_TYPES = (types.FunctionType, classmethod, staticmethod, property)
@@ -36,18 +37,25 @@ _REGISTRIES = (
 )  # fmt: skip
 
 
-def reduce_empty_class(cls: type, reduced: Reduction, *, is_named: bool, after: Sequence[object]) -> Reduction:
+def reduce_empty_class(
+    cls: type, reduced: Reduction, attributes: dict[str, Any], *, is_named: bool, after: Sequence[object]
+) -> Reduction:
     """Returns the part of a class's reduction that creates it. A pickle may have it several times, and gets one class.
 
     `reduced` is cloudpickle's reduction. `after` is unpickled between the bases and the class.
     """
     make, arguments, *_ = reduced
     *_, class_id, _ = arguments
-    return step("make_class", make, class_id, is_named, tuple(_outline(cls, _attributes(cls))), *after), arguments
+    return step("make_class", make, class_id, is_named, tuple(_outline(cls, attributes)), *after), arguments
 
 
 def reduce_class(
-    cls: type, reduced: Reduction, empty: Reduction, companions: list[object], slots: dict[Slot, object]
+    cls: type,
+    reduced: Reduction,
+    attributes: dict[str, Any],
+    empty: Reduction,
+    companions: list[object],
+    slots: dict[Slot, object],
 ) -> Reduction:
     """Returns cloudpickle's reduction of a class, with the steps of `rebuilding.py` in place of its own.
 
@@ -59,9 +67,9 @@ def reduce_class(
     _, arguments, state, _, _, fill = reduced
     *_, class_id, _ = arguments
     default_attributes, _ = state
-    attributes = _attributes(cls)
     for name in default_attributes.keys() - attributes.keys() - {"_abc_impl"}:
         del default_attributes[name]
+    default_attributes |= {name: attributes[name] for name in default_attributes if name in attributes}
 
     body = Body(
         attributes=attributes,
@@ -83,14 +91,11 @@ def _has_native_fields(cls: type) -> bool:
     return is_native and any(type(value) is types.MemberDescriptorType for value in vars(cls).values())
 
 
-def _attributes(cls: type) -> dict[str, Any]:
+def attributes_of(cls: type) -> dict[str, Any]:
     """Returns the attributes of a class that have to be sent, leaving out caches and what creating the class makes
     anew.
     """
     attributes = {name: value for name, value in vars(cls).items() if not _is_made_anew(cls, name, value)}
-    if attributes.pop("__annotations_cache__", None) or vars(cls).get("__annotate_func__"):
-        with suppress(NameError):  # since Python 3.14 they are computed on demand, and may name what does not exist
-            attributes["__annotations__"] = cls.__annotations__
     if isinstance(cls, enum.EnumType):
         # Without the combinations of flags, which are cached there on first use.
         by_value = attributes["_value2member_map_"].items()
@@ -102,7 +107,7 @@ def _is_made_anew(cls: type, name: str, value: object) -> bool:
     """Returns whether a class attribute need not be sent, because creating the copy of the class makes it again."""
     is_slot = type(value) is types.MemberDescriptorType and value.__objclass__ is cls
     is_field_of_ctypes = type(value).__name__ == "CField"
-    return name in _NOT_SENT or is_slot or is_field_of_ctypes
+    return name in _NOT_SENT or name in _ANNOTATIONS or is_slot or is_field_of_ctypes
 
 
 def _outline(cls: type, attributes: dict[str, Any]) -> Outline:
@@ -119,6 +124,7 @@ def _outline(cls: type, attributes: dict[str, Any]) -> Outline:
     if not _has_hook_of_library(cls):
         # The hooks of the user's modules may read constants, as in `REGISTRY[cls.name] = cls`.
         namespace |= {name: value for name, value in attributes.items() if type(value) in _CONSTANT_TYPES}
+        namespace.pop("_is_runtime_protocol", None)  # Python 3.15 would take it for inherited, and warn.
         if "__slots__" in attributes:
             namespace["__slots__"] = attributes["__slots__"]
     return Outline(type(cls), cls.__name__, cls.__bases__, namespace)

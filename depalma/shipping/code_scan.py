@@ -4,16 +4,24 @@ from __future__ import annotations
 
 import dis
 import linecache
-import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from functools import lru_cache
 from types import CodeType
-from typing import ForwardRef, Literal, NamedTuple, get_args, get_origin
+from typing import NamedTuple
 
 from depalma.shipping import installed
 from depalma.shipping.rebuilding import Source
 
 _GLOBAL_OPERATIONS = ("LOAD_GLOBAL", "STORE_GLOBAL", "DELETE_GLOBAL")
+_CLASS_OPERATIONS = ("LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS")
+#: The functions that also evaluate annotations which are texts.
+EVALUATORS = frozenset({"get_type_hints", "get_annotations"})
+#: The names by which the standard library and attrs hand out annotations, or act on them.
+READERS = EVALUATORS | {
+    "annotationlib", "signature", "getfullargspec", "fields", "fields_dict", "resolve_types", "get_args",
+    "singledispatch", "singledispatchmethod", "__annotations__", "__annotate__", "__dataclass_fields__",
+    "__attrs_attrs__", "__extra_items__", "__value__", "__bound__", "__constraints__", "__default__",
+}  # fmt: skip
 
 
 class CodeFacts(NamedTuple):
@@ -21,8 +29,11 @@ class CodeFacts(NamedTuple):
 
     named_globals: tuple[str, ...]  #: those that it reads, assigns or deletes, which includes the built-ins
     hidden_globals: tuple[str, ...]  #: names that the body of a class reads, or that may be looked up in `globals()`
+    annotation_globals: tuple[str, ...]  #: those that only the annotations of inner functions and classes name
+    names: frozenset[str]  #: of globals, attributes and imports
     lists_subclasses: bool
     reads_annotations: bool
+    evaluates_annotations: bool
 
 
 def nested_code(code: CodeType) -> Iterator[CodeType]:
@@ -33,26 +44,45 @@ def nested_code(code: CodeType) -> Iterator[CodeType]:
             yield from nested_code(constant)
 
 
+def is_of_annotations(code: CodeType) -> bool:
+    """Returns whether the compiler has made this code of annotations, or of the parts of a `type` statement."""
+    # An `__annotate__` that someone has written names the error which it has to raise for an unknown format.
+    is_annotate = code.co_name == "__annotate__" and "NotImplementedError" not in code.co_names
+    return is_annotate or code.co_varnames[:1] == (".format",)
+
+
+def _running_code(code: CodeType) -> Iterator[CodeType]:
+    """Yields `nested_code`, without that of annotations."""
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType) and not is_of_annotations(constant):
+            yield from _running_code(constant)
+
+
+def _operands(parts: list[CodeType], operations: tuple[str, ...]) -> list[str]:
+    return [each.argval for part in parts for each in dis.get_instructions(part) if each.opname in operations]
+
+
 @lru_cache(maxsize=1024)
 def facts_of(code: CodeType) -> CodeFacts:
     """Scans a function's bytecode for globals that cloudpickle would miss, and for uses of subclasses and
     annotations."""
-    parts = list(nested_code(code))
-    names = {name for part in parts for name in part.co_names}
-    hidden = [
-        instruction.argval
-        for part in parts[1:]
-        for instruction in dis.get_instructions(part)
-        if instruction.opname in ("LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS")
-    ]
-    named = (each.argval for part in parts for each in dis.get_instructions(part) if each.opname in _GLOBAL_OPERATIONS)
-    if "globals" in names:
-        hidden += [constant for part in parts for constant in part.co_consts if isinstance(constant, str)]
+    parts = list(_running_code(code))
+    names = frozenset(name for part in parts for name in part.co_names)
+    texts = [constant for part in parts for constant in part.co_consts if isinstance(constant, str)]
+    named = _operands(parts, _GLOBAL_OPERATIONS)
+    hidden = _operands(parts[1:], _CLASS_OPERATIONS) + (texts if "globals" in names else [])
+    others = [part for part in nested_code(code) if part not in parts]
+    in_annotations = _operands(others, _GLOBAL_OPERATIONS + _CLASS_OPERATIONS)
     return CodeFacts(
         named_globals=tuple(dict.fromkeys(named)),
         hidden_globals=tuple(name for name in hidden if not name.startswith("__")),
+        annotation_globals=tuple(name for name in dict.fromkeys(in_annotations) if name not in (*named, *hidden)),
+        names=names,
         lists_subclasses="__subclasses__" in names,
-        reads_annotations=not names.isdisjoint({"get_type_hints", "get_annotations"}),
+        # A special attribute is often given to `getattr` as a text.
+        reads_annotations=not READERS.isdisjoint([*names, *(text for text in texts if text.startswith("__"))]),
+        evaluates_annotations=not EVALUATORS.isdisjoint(names),
     )
 
 
@@ -67,18 +97,3 @@ def source_of(code: CodeType, file: str) -> Source | None:
     ends = [end for part in nested_code(code) for _, end, _, _ in part.co_positions() if end]
     lines = linecache.getlines(file)[code.co_firstlineno - 1 : max(ends, default=0)]
     return (file, code.co_firstlineno, "".join(lines)) if lines else None
-
-
-def names_in_annotations(annotations: Iterable[object]) -> Iterator[str]:
-    """Yields the names in annotations that are strings or forward references, which `get_type_hints` looks up in the
-    globals.
-    """
-    for annotation in annotations:
-        if isinstance(annotation, ForwardRef):
-            annotation = annotation.__forward_arg__
-        if isinstance(annotation, str):
-            yield from re.findall(r"(?<![\w.])\w+", annotation)
-        elif isinstance(annotation, list):  # the parameters of a `Callable`
-            yield from names_in_annotations(annotation)
-        elif get_origin(annotation) is not Literal:
-            yield from names_in_annotations(get_args(annotation))

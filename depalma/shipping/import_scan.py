@@ -16,7 +16,10 @@ COMPUTED = "?"
 IMPORTING_MODULES = frozenset({"importlib", "importlib.resources", "importlib.resources._common", "pkgutil", "runpy"})
 _IMPORTERS = ("import_module", "__import__", "importorskip")
 # Not `ast`, which takes a second for a package of 100,000 lines.
-_STATEMENT = r"(?m)(?:^|[;:])[ \t]*(?:from[ \t]*([\w.]+)[ \t]*)?\bimport\b[ \t]*(\((?:[\w\s,]|#.*+)*+\)|[^\n;#]*)"
+_STATEMENT = (
+    r"(?m)(?:^|[;:])[ \t]*(?:lazy[ \t]+)?(?:from[ \t]*([\w.]+)[ \t]*)?\bimport\b[ \t]*"
+    r"(\((?:[\w\s,]|#.*+)*+\)|[^\n;#]*)"
+)
 _QUOTED = r"""["'](\w[\w.]*)(?=["'{%:])"""
 _PICKLED = rb"(?s)\x8c.([A-Za-z_][\w.]*)[\x94{%:]"
 

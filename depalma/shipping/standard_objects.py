@@ -13,7 +13,6 @@ import operator
 import struct
 import sys
 import threading
-import types
 import typing
 import weakref
 from collections.abc import Callable
@@ -26,12 +25,8 @@ Reduction = tuple[Any, ...]
 _CACHED_FUNCTION = type(functools.cache(len))
 #: By the name of its class: the module whose functions are methods of one generator.
 _GLOBAL_GENERATORS = {"Random": "random", "RandomState": "numpy.random"}
-_TYPE_ALIAS = getattr(typing, "TypeAliasType", None)  # since Python 3.12
-_LAZY_IMPORT = getattr(types, "LazyImportType", None)  # since Python 3.15
-_SENTINEL = getattr(builtins, "sentinel", None)  # since Python 3.15
-_DEFINITIONS = frozenset(
-    {_CACHED_FUNCTION, typing.NewType, typing.TypeVar, typing.ParamSpec, typing.TypeVarTuple, _TYPE_ALIAS, _SENTINEL}
-)
+SENTINEL = getattr(builtins, "sentinel", None)  # since Python 3.15
+_DEFINITIONS = frozenset({_CACHED_FUNCTION, typing.NewType, SENTINEL})
 
 
 def _with_keywords(function: Callable[..., Any], *arguments: object, **keywords: object) -> Reduction:
@@ -55,8 +50,6 @@ def reduce_plain(value: Any) -> Reduction | None:
         return kind, (), {"_sent_entries": entries}, None, iter(entries)
     if kind is functools.partialmethod:
         return kind, (value.func,), vars(value)  # since Python 3.14 its `__new__` needs the function
-    if kind is _LAZY_IMPORT:
-        return operator.getitem, ([value.resolve()], 0)
     if kind is struct.Struct:
         return kind, (value.format,)
     if kind.__name__ in _GLOBAL_GENERATORS:
@@ -65,6 +58,24 @@ def reduce_plain(value: Any) -> Reduction | None:
         if module is not None and value is getattr(module.choice, "__self__", None):
             return operator.attrgetter("choice.__self__"), (module,)
     return None
+
+
+def reduce_forwarding(value: Any, protocol: int) -> Reduction | None:
+    """Returns the reduction of an object that has `__getattr__`, as wrappers do; None if the usual one will do.
+
+    Pickle asks the empty copy for `__setstate__`. Its `__getattr__` then looks for what it wraps, and never ends.
+    """
+    kind: Any = type(value)
+    if not hasattr(kind, "__getattr__") or hasattr(kind, "__setstate__") or kind.__new__ is not object.__new__:
+        return None
+    if kind.__reduce_ex__ is not object.__reduce_ex__ or kind.__reduce__ is not object.__reduce__:
+        return None
+    make, arguments, state, *_ = value.__reduce_ex__(protocol)
+    attributes, slots = state if type(state) is tuple else (state, {})
+    steps = [Applied(object.__setattr__, value, *slot) for slot in slots.items()]
+    if attributes:
+        steps.append(Applied(dict.update, Applied(object.__getattribute__, value, "__dict__"), attributes))
+    return make, arguments, steps, None, None, operator.is_
 
 
 def reduce_type_of_ctypes(cls: Any) -> Reduction | None:
@@ -87,8 +98,8 @@ def _initialized(value: object, base: Any, attributes: dict[str, Any], *argument
 
 
 def reduce_definition(value: Any) -> Reduction | None:
-    """Returns the maker, arguments and attributes of a cached function, type variable or similar definition; None for
-    any other value.
+    """Returns the maker, arguments and attributes of a cached function, a `NewType` or a sentinel; None for any other
+    value.
 
     Pickle would refer to these by a name that the other side cannot import.
     """
@@ -101,13 +112,7 @@ def reduce_definition(value: Any) -> Reduction | None:
         return decorator, (value.__wrapped__,), attributes
     if kind is typing.NewType:
         return kind, (value.__name__, value.__supertype__), vars(value)
-    if kind in (typing.ParamSpec, typing.TypeVarTuple):
-        return kind, (value.__name__,), {"__module__": value.__module__}
-    if kind is typing.TypeVar:
-        return _reduce_type_variable(value)
-    if kind is _TYPE_ALIAS:
-        return _reduce_type_alias(value)
-    return kind, (value.__name__,), None
+    return *_with_keywords(kind, value.__name__, repr=repr(value)), {"__module__": value.__module__}
 
 
 def name_of(definition: Any) -> str:
@@ -122,36 +127,6 @@ def is_importable(definition: Any) -> bool:
         return module != "__main__" and operator.attrgetter(name_of(definition))(sys.modules[module]) is definition
     except (KeyError, AttributeError):
         return False
-
-
-def _reduce_type_variable(variable: Any) -> Reduction | None:
-    """Returns the reduction of a TypeVar with the features of Python 3.12 and 3.13; None for one that cloudpickle can
-    copy.
-    """
-    options = {}
-    if getattr(variable, "__infer_variance__", False):
-        options["infer_variance"] = True
-    if hasattr(variable, "has_default") and variable.has_default():
-        options["default"] = variable.__default__
-    if not options:
-        return None
-    options.update(bound=variable.__bound__, covariant=variable.__covariant__, contravariant=variable.__contravariant__)
-    return *_with_keywords(typing.TypeVar, variable.__name__, *variable.__constraints__, **options), None
-
-
-def _reduce_type_alias(alias: Any) -> Reduction:
-    """Returns the reduction of a type alias.
-
-    An alias may refer to itself, and only the `type` statement makes one whose value is evaluated lazily, so the pickle
-    executes such a statement.
-    """
-    if alias.__type_params__ or not alias.__name__.isidentifier():
-        return *_with_keywords(type(alias), alias.__name__, alias.__value__, type_params=alias.__type_params__), None
-    namespace = {"__name__": alias.__module__}
-    define = Applied(exec, f"type {alias.__name__} = __value__", namespace)
-    defined = Applied(operator.getitem, [define, namespace], -1)
-    set_value = Applied(operator.setitem, namespace, "__value__", alias.__value__)
-    return operator.getitem, (defined, alias.__name__), Applied(operator.getitem, [set_value, {}], -1)
 
 
 def _reduce_context_variable(variable: contextvars.ContextVar[Any]) -> Reduction:

@@ -7,11 +7,13 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from itertools import islice
+from itertools import islice, product
 from typing import NamedTuple
 
-from depalma.shipping.code_scan import nested_code
+from depalma.shipping.class_parts import attributes_of
+from depalma.shipping.code_scan import facts_of
 from depalma.shipping.pickling import FutureArgument
+from depalma.shipping.sent_annotations import FIELDS, fields_of
 from depalma.shipping.standard_objects import PER_PROCESS
 
 _DEPTH = 12
@@ -94,9 +96,11 @@ def _parts(name: str, value: object) -> Iterator[Part]:
         yield from _parts_of_function(name, value)
     elif isinstance(value, type):
         yield from (Part(f"{name}: its base {base.__name__}", base) for base in value.__bases__)
-        for attribute, part in vars(value).items():
-            is_sent = attribute != "_abc_impl" and not isinstance(part, types.MemberDescriptorType)
-            if is_sent:
+        for attribute, part in attributes_of(value).items():
+            if attribute in FIELDS:  # Their types are annotations, which are never to blame.
+                for field, slot in product(fields_of(value, attribute), ("default", "default_factory", "metadata")):
+                    yield Part(f"{name}.{field.name}: its {slot}", getattr(field, slot, None), belongs_to_code=True)
+            else:
                 yield Part(f"{name}.{attribute}", part, belongs_to_code=True)
     else:
         yield Part(f"{name}: its class {type(value).__name__}", type(value))
@@ -109,8 +113,8 @@ def _parts_of_function(name: str, function: types.FunctionType) -> Iterator[Part
     for variable, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):  # not assigned yet
             yield Part(f"{name}: its variable {variable}", cell.cell_contents, belongs_to_code=is_top_level)
-    for code in nested_code(function.__code__):
-        for variable in code.co_names:
-            if variable in function.__globals__:
-                yield Part(f"{name}: the global {variable}", function.__globals__[variable], belongs_to_code=True)
+    facts = facts_of(function.__code__)
+    for variable in (*facts.named_globals, *facts.hidden_globals):
+        if variable in function.__globals__:
+            yield Part(f"{name}: the global {variable}", function.__globals__[variable], belongs_to_code=True)
     yield Part(f"{name}: its defaults", function.__defaults__, belongs_to_code=is_top_level)

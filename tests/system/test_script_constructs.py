@@ -46,11 +46,47 @@ def run(environment: dict[str, str], tmp_path: Path) -> Run:
     return run
 
 
-def test_the_constructs_of_the_standard_library_give_what_a_process_pool_gives(environment: dict[str, str]) -> None:
-    differences = json.loads(output_of(SCRIPTS / "constructs.py", environment))
-    assert len(differences) > 30
+@pytest.mark.parametrize(("script", "at_least"), [("constructs.py", 30), ("newer_constructs.py", 15)])
+def test_the_constructs_of_the_standard_library_give_what_a_process_pool_gives(
+    environment: dict[str, str], script: str, at_least: int
+) -> None:
+    differences = json.loads(output_of(SCRIPTS / script, environment))
+    assert len(differences) > at_least
     report = [f"{name}: {max(texts)}" for name, texts in differences.items() if any(texts)]
     assert not report, "\n".join(report)
+
+
+def test_a_worker_has_the_annotations_of_the_latest_call_and_sends_no_more_back(run: Run) -> None:
+    printed = run("""
+        import dataclasses, os, typing
+        from depalma.shipping import results
+        @dataclasses.dataclass
+        class Inner: ...
+        @dataclasses.dataclass
+        class Outer:
+            inner: Inner
+        def types_of(value):
+            return [field.type for field in dataclasses.fields(value)]
+        sources = client.put(Outer(Inner())), executor.submit(lambda: Outer(Inner()))
+        print([executor.submit(types_of, source).result() == [Inner] for source in sources])
+
+        source = "def typed(x: {}): return typed.__annotations__['x']"
+        for kind in ("int", "str"):
+            exec(source.format(kind))
+            print(executor.submit(typed, 1).result().__name__)
+
+        def log_in():
+            global key
+            key = "-".join(["open", "sesame"])
+            @dataclasses.dataclass
+            class Session:
+                user: typing.Annotated[str, key]
+                parent: Session | None = None
+            return Session("ann")
+        print(executor.submit(lambda: b"open-sesame" in results.dumps(log_in())).result())
+        print(executor.submit(log_in).result().user)
+    """)
+    assert printed.split("\n") == ["[True, True]", "int", "str", "False", "ann", ""]
 
 
 def test_each_submit_has_the_values_of_its_moment(run: Run) -> None:

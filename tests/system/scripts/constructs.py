@@ -585,7 +585,6 @@ class Stack[V: int]:
 NEWER = {"tree": Tree, "both": Both, "stack": Stack}
 if sys.version_info >= (3, 15):
     exec("ABSENT = NEWER['absent'] = sentinel('ABSENT')")
-    exec("lazy import colorsys\ndef check_lazy_import(): return colorsys.ONE_THIRD")
 
 
 def check_constructs_of_newer_pythons():
@@ -715,9 +714,9 @@ def difference(submit, check, expected):
     return "" if found == expected else f"{found!r} instead of {expected!r}\n"
 
 
-def main():
-    names = sys.argv[1:] or [name for name in globals() if name.startswith("check_")]
-    checks = [globals()[name] for name in names]
+def main(script):
+    names = sys.argv[1:] or [name for name in script if name.startswith("check_")]
+    checks = [script[name] for name in names]
     with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
         expected = {check: pool.submit(check, *arguments_of(check)).result() for check in checks}
     differences = {}
@@ -732,4 +731,4 @@ def main():
 
 
 if __name__ == "__main__":
-    main()
+    main(globals())
