@@ -109,12 +109,12 @@ def dumps(value: object, *, stored: bool = False, into: type[Dump] | None = None
 
 
 def dumps_call(
-    function: object, arguments: object, keywords: object, extras: Extras | None = None, into: type[Dump] | None = None
+    function: object, arguments: object, keywords: object, pickled_function: bytes = b"", into: type[Dump] | None = None
 ) -> bytes:
     """Returns the pickle of a call.
 
-    A `function` of None means the job's own function, and `extras` are what that function needs of the arguments'
-    classes.
+    A `function` of None means the job's own function. That may need more of the arguments' classes, so its pickle is
+    given.
     """
     new_dump = functools.partial(into or Dump, False)
     plain = _dumps_plain((function, arguments, keywords), new_dump())
@@ -123,7 +123,9 @@ def dumps_call(
     if function is None:
         # The definitions in the arguments join those of the function, so that has to be loaded before them.
         function = Applied(step("job_function", types.NoneType))
-    return _dumps_by_value((function, arguments, keywords), new_dump, extras)
+    from depalma.shipping import by_value
+
+    return _dumps_by_value((function, arguments, keywords), new_dump, by_value.extras_of(pickled_function))
 
 
 def _dumps_plain(value: object, dump: Dump) -> bytes | None:
