@@ -14,6 +14,7 @@ import operator
 import sys
 import weakref
 from collections.abc import Callable, Iterable
+from functools import lru_cache
 from itertools import takewhile
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, ForwardRef, NamedTuple
@@ -107,9 +108,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self._bare_objects = 0
         self._ordinary_types: set[type] = {CellType}  #: spares the checks for each of a million instances
         self._per_process: set[int] = set()  #: the `id` of locks and their like that may be made anew
-        self._annotations = annotation_parts.Annotations(
-            weakref.proxy(self), self._script
-        )  # A cycle would keep the data.
+        # A cycle would keep all that was pickled alive.
+        self._annotations = annotation_parts.Annotations(weakref.proxy(self), self._script)
         self._scopes: dict[int, _Scope] = {}  #: by the `id` of the globals
         self._definitions: set[int] = set()  #: the `id` of those that go by value
         self._attributes: dict[int, dict[str, Any]] = {}  #: by the `id` of their class
@@ -145,7 +145,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if kind is SentAnnotations or (kind is FunctionType and _is_annotate(value)):
             return self._annotations.reduce_annotate(value)
         if kind is CodeType:
-            return self._reduce_code(value)
+            return _reduce_code(value, id(value))
         if kind is FunctionType and value.__module__ == _CLOUDPICKLE:
             return NotImplemented
         if kind is FunctionType or issubclass(kind, type):
@@ -187,13 +187,6 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             return False
         self.slots[SCRIPT, name] = value
         return True
-
-    def _reduce_code(self, code: CodeType) -> Reduction:
-        """Returns cloudpickle's reduction of a code object with the file name restored, which cloudpickle drops since
-        3.1.3.
-        """
-        make, fields = self.dispatch_table[CodeType](code)
-        return make, tuple(code.co_filename if type(one) is str and one == "<dynamic-code>" else one for one in fields)
 
     def _dynamic_function_reduce(self, function: FunctionType) -> Any:
         """Takes a function apart as cloudpickle does, which would evaluate its annotations."""
@@ -486,6 +479,17 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             self._trial = None  # It would take the objects that it has begun for complete ones.
             return False
         return True
+
+
+@lru_cache(maxsize=1024)
+def _reduce_code(code: CodeType, identity: int) -> Reduction:
+    """Returns cloudpickle's reduction of a code object with the file name restored, which cloudpickle drops since
+    3.1.3.
+
+    Code objects of two files may compare equal, so `identity` is part of the cache key.
+    """
+    make, fields = Pickler.dispatch_table[CodeType](code)
+    return make, tuple(code.co_filename if type(one) is str and one == "<dynamic-code>" else one for one in fields)
 
 
 def _is_annotate(function: FunctionType) -> bool:
