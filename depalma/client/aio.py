@@ -9,10 +9,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextvars import Context, copy_context
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 import aiohttp
 from yarl import URL
@@ -23,7 +24,7 @@ from depalma.client.client import Client
 from depalma.client.core import DEADLINE_S, PATIENCE_S, core_of
 from depalma.client.executors.async_futures import AsyncTaskFuture
 from depalma.client.executors.executor import Executor
-from depalma.client.executors.futures import LoneFuture, PendingFutures
+from depalma.client.executors.futures import JobTaskFuture, LoneFuture, PendingFutures
 from depalma.client.functions import Function
 from depalma.client.http.late_response import inner_response
 from depalma.client.http.transport import Exchange, Request, Response, SendTo, Wait
@@ -31,10 +32,11 @@ from depalma.client.jobs import calls
 from depalma.client.jobs import changes as job_changes
 from depalma.client.jobs.handles import TaskOutcome
 from depalma.client.jobs.named_jobs import find_job
+from depalma.client.jobs.task_sequence import TaskSequence
 from depalma.client.methods.cluster import ClusterMethods, CodeVersion, add_code, packed_code
 from depalma.client.methods.data_sets import DataSetMethods, ValueMethods
 from depalma.client.methods.hosts import HostMethods
-from depalma.client.methods.jobs import HasId, JobHandleMethods, JobMethods, add_schedule, find_ids
+from depalma.client.methods.jobs import HasId, JobMethods, add_schedule, find_ids
 from depalma.client.methods.scheduling_policy import SchedulingPolicyMethods
 from depalma.client.methods.users import UsersMethods
 from depalma.client.methods.webhooks import WebhookMethods
@@ -55,6 +57,7 @@ from depalma.model.api.views import ExecGranted
 from depalma.model.protocols.http_headers import LATE_TYPE
 from depalma.model.protocols.results import TaskResult
 from depalma.model.submission.reuse import ReuseForecast
+from depalma.shipping.pickling import Nested
 
 if TYPE_CHECKING:
     from depalma.client.forwarding.port_forward import PortForward
@@ -170,12 +173,13 @@ class AsyncClient(
         self,
         fn: Function,
         items: Iterable[Any],
-        *,
+        *more: Iterable[Any],
+        strict: bool = True,
         by_reference: bool = False,
         **options: Unpack[specs.FunctionOptions],
     ) -> AsyncJobHandle:
-        """Runs `fn(item)` for each item: one job, one task an item."""
-        calls = functions.one_call_each(items)
+        """Runs `fn(item)` for each item: one job, one task an item. See `Client.map`."""
+        calls = functions.one_call_each(items, *more, strict=strict)
         return await self._start(specs.function_job(fn, calls, by_reference=by_reference, is_map=True, options=options))
 
     async def command(
@@ -235,10 +239,10 @@ class AsyncClient(
         prepared = await self._with_project(prepared)
         submitted = await self._run(submitting.submit(prepared, session))
         self._core.submitted.append(submitted.id)
-        handle = AsyncJobHandle(self, submitted.id, count=prepared.count, first=prepared.spec.first_index)
+        handle = AsyncJobHandle(self, submitted.id, prepared)
         if prepared.spec.kind == "function":
             self._core.stream.notices.expect(submitted.id, prepared.echo, prepared.spec)
-        handle._watched(handle._ring, session, submitted.master)
+        handle._watch(session, submitted.master)
         return handle
 
     async def _await_sources(self, pickles: Iterable[bytes], sent_before: PendingFutures | None = None) -> None:
@@ -249,7 +253,7 @@ class AsyncClient(
         futures = sources.futures_in(pickles)
         sources.check_cluster(futures, self._core.endpoints)
         futures = [future for future in futures if future._pending is not sent_before]
-        if not all(future.running() or future.done() for future in futures):
+        if not all(future._job or future.done() for future in futures):
             await _in_thread(sources.first_unsent, futures, {})
 
     async def _prepared(self) -> str:
@@ -267,7 +271,7 @@ class AsyncClient(
         call = job_changes.submit_like(self._core.stream, earlier, options)
         copy = await self._run_in_thread(call)  # It may read many files.
         self._core.submitted.append(copy)
-        return AsyncJobHandle(self, copy)
+        return await self.job(copy)
 
     async def job(self, job_id: int | str) -> AsyncJobHandle:
         """Returns anybody's job by its id, or your newest of a name. Errors: Rejected (unknown_job)."""
@@ -499,7 +503,7 @@ class AsyncGraph(JobGraph):
         ids = await self._client._run(submitting.submit_graph(list(prepared_jobs.values())))
         expect_notices(self._client._core, prepared_jobs.values(), ids)
         return {
-            name: AsyncJobHandle(self._client, job, count=prepared.count, first=prepared.spec.first_index)
+            name: AsyncJobHandle(self._client, job, prepared)
             for (name, prepared), job in zip(prepared_jobs.items(), ids, strict=True)
         }
 
@@ -513,9 +517,9 @@ class AsyncGraph(JobGraph):
 class AsyncTaskHandle(TaskOutcome):
     """A task that has ended."""
 
-    def __init__(self, client: AsyncClient, job_id: int, result: TaskResult) -> None:
-        super().__init__(job_id, result)
-        self._client = client
+    def __init__(self, job: AsyncJobHandle, result: TaskResult) -> None:
+        super().__init__(job, result)
+        self._client = job._client
 
     async def error(self) -> Exception | None:
         """Returns what `result` would raise."""
@@ -535,15 +539,63 @@ class AsyncTaskHandle(TaskOutcome):
         return await self._client._run(result_download.download(self.job_id, self._result))
 
 
-class AsyncJobHandle(JobHandleMethods, AsyncCaller):
-    """A job of the cluster; see `JobHandle`."""
+class _FutureOnDemand(AsyncTaskFuture):
+    """The future of a job's task, which takes its outcome only once somebody waits for it or asks if it is done.
 
-    def __init__(self, client: AsyncClient, job_id: int, *, count: int | None = None, first: int = 0) -> None:
-        self.id = job_id
+    So a value that only goes into another call is not downloaded.
+    """
+
+    _future: JobTaskFuture
+    _is_wanted = False
+    _download: asyncio.Future[Any] | None = None
+
+    def add_done_callback(self, fn: Callable[[Self], object], /, *, context: Context | None = None) -> None:
+        if fn != self._pass_on_cancellation:
+            self.done()
+        # Without a context, the callback gets the current one.
+        super().add_done_callback(fn, context=copy_context() if context is None else context)
+
+    def done(self) -> bool:
+        if not self._is_wanted:
+            self._is_wanted = True
+            self._follow()
+        return super().done()
+
+    def _as_argument(self) -> Nested:
+        return self._future._as_argument()
+
+    def _follow(self) -> None:
+        """Takes the outcome if it is wanted and there. A large value is first downloaded in a thread."""
+        if not self._is_wanted or not self._future.done() or self.done() or self._download is not None:
+            return
+        if self._future.cancelled():
+            self.cancel()
+        elif self._future._is_large:
+            self._download = asyncio.ensure_future(_in_thread(self._future.result), loop=self.get_loop())
+            self._download.add_done_callback(lambda done: self.cancel() if done.cancelled() else self._take(done))
+        else:
+            self._take(self._future)
+
+    def _take(self, source: JobTaskFuture | asyncio.Future[Any]) -> None:
+        with contextlib.suppress(asyncio.InvalidStateError):  # It was cancelled during the download.
+            try:
+                value = source.result()
+            except Exception as error:  # The task has failed, or its value cannot be unpickled.
+                self.set_exception(error)
+            else:
+                self.set_result(value)
+
+
+class AsyncJobHandle(TaskSequence[asyncio.Future[Any]], AsyncCaller):
+    """A job of the cluster; see `JobHandle`. Its futures are those of asyncio, as in `await asyncio.gather(*job)`.
+
+    While the number of its tasks is not known for good, as in an open job, using it as a sequence blocks for a request.
+    """
+
+    def __init__(self, client: AsyncClient, job_id: int, prepared: specs.PreparedJob | None = None) -> None:
+        super().__init__(client._core, job_id, prepared)
         self._client = client
-        self._core = client._core
-        self._count = count
-        self._first = first
+        self._on_loop: dict[int, _FutureOnDemand] = {}  #: by index
         self._waiters: set[asyncio.Future[None]] = set()
 
     async def follow(
@@ -556,8 +608,8 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
 
     async def results(self, *, return_errors: bool = False) -> AsyncIterator[Any]:
         """Yields the values of all tasks in order of index. Errors: see `JobHandle.results`."""
-        results = self._watched(self._ring)
-        index, count = await self._run(self._indices())
+        results = self._watched()
+        index, count = await self._run(self._awaited())
         end = None if count is None else index + count
         while end is None or index < end:
             await self._until(lambda at=index: results.ready(at))  # type: ignore[misc]
@@ -565,29 +617,33 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
             if result is None:
                 if end is None:
                     return
-                raise DepalmaError(f"job {self.id} is {results.state} without an outcome of task {index}")
+                raise results.lack_of(index)
             if result.state != "succeeded" and not return_errors:
                 result = await self._run(self._first_failure_in_gang(results, result))
-            handle = AsyncTaskHandle(self._client, self.id, result)
+            handle = AsyncTaskHandle(self, result)
             failed = result.state == "pruned" or (return_errors and result.state != "succeeded")
             yield await (handle.error() if failed else handle.result())
             index += 1
 
     async def as_completed(self) -> AsyncIterator[AsyncTaskHandle]:
         """Yields the tasks as they end, failed ones too."""
-        results = self._watched(self._ring)
+        results = self._watched()
+        left = await self._run(self._left_of_open_job())
         position = 0
-        while True:
+        while left is None or left:
             await self._until(lambda at=position: results.arrived(at))  # type: ignore[misc]
             result = results.at_position(position)
             if result is None:
                 return
             position += 1
-            yield AsyncTaskHandle(self._client, self.id, result)
+            if left is None or result.task in left:
+                if left is not None:
+                    left.remove(result.task)
+                yield AsyncTaskHandle(self, result)
 
     async def wait(self, timeout: float | None = None) -> JobView:
         """Returns the job's view when it is over. Errors: TimeoutError."""
-        view = await self._run(calls.wait_job(self.id, timeout))
+        view = await self._run(calls.wait_job(self.id, timeout, tells_of_open=not self._is_opener))
         await _in_thread(lambda: self._core.stream.notices.catch_up(self.id))
         self._core.stream.notices.show_warnings_of(view)
         return view
@@ -599,6 +655,18 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
 
     async def _run_in_thread(self, call: ApiCall[T]) -> T:
         return await self._client._run_in_thread(call)
+
+    def _futures(self, indices: range) -> Iterator[asyncio.Future[Any]]:
+        """Yields the futures of these tasks on the running loop."""
+        results, loop = self._watched(), asyncio.get_running_loop()
+        for index in indices:
+            future, known = self._future(results, index), self._on_loop.get(index)
+            if known is None or known._future is not future or known.get_loop() is not loop:
+                known = self._on_loop[index] = _FutureOnDemand(future)
+            yield known
+
+    def _notifier(self) -> Callable[[], None]:
+        return self._ring
 
     def _ring(self) -> None:
         """Wakes the coroutines that wait for results of this job. The thread of the result stream calls it."""

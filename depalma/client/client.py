@@ -30,7 +30,6 @@ from depalma.client.methods.webhooks import WebhookMethods
 from depalma.client.output import notebook_display as display
 from depalma.client.process import lifetime
 from depalma.client.process.weak_list import WeakList
-from depalma.client.results.job_results import JobResults
 from depalma.client.sessions import exec
 from depalma.client.sessions.exec import ExecResult
 from depalma.client.submission import option_checks, specs, submitting
@@ -110,7 +109,7 @@ class Client(
         `fn` may be `"pkg.mod:qualname"` of synced code. The future raises a JobFailed that is also an instance of the
         remote exception's class; its `cancel` cancels the job.
 
-        Futures may stand anywhere in the arguments. The task waits for them on the cluster, and gets their values.
+        Futures and jobs may stand anywhere in the arguments. The task waits on the cluster, and gets their values.
 
         It returns when the cluster has the job, except in a tight loop: those calls are sent together in the
         background, and `future.job_id` or `flush` waits for that.
@@ -126,27 +125,37 @@ class Client(
         self,
         fn: Callable[..., T],
         items: Iterable[Any],
-        *,
+        *more: Iterable[Any],
+        strict: bool = True,
         by_reference: bool = False,
         **options: Unpack[specs.FunctionOptions],
     ) -> JobHandle[T]: ...
     @overload
     def map(
-        self, fn: str, items: Iterable[Any], *, by_reference: bool = False, **options: Unpack[specs.FunctionOptions]
+        self,
+        fn: str,
+        items: Iterable[Any],
+        *more: Iterable[Any],
+        strict: bool = True,
+        by_reference: bool = False,
+        **options: Unpack[specs.FunctionOptions],
     ) -> JobHandle[Any]: ...
     def map(
         self,
         fn: Function,
         items: Iterable[Any],
-        *,
+        *more: Iterable[Any],
+        strict: bool = True,
         by_reference: bool = False,
         **options: Unpack[specs.FunctionOptions],
     ) -> JobHandle:
         """Runs `fn(item)` for each item: one job, one task an item. See JobOptions for the options.
 
+        `more` iterables give further arguments, as in the built-in `map`. Unequal lengths are a ValueError, unless
+        `strict=False` lets the shortest end the map. If an iterable is a job, each task waits only for its own source.
         `by_reference`: the function is looked up by name in the synced code instead of being sent.
         """
-        calls = functions.one_call_each(items)
+        calls = functions.one_call_each(items, *more, strict=strict)
         return self._start(
             specs.function_job(fn, calls, by_reference=by_reference, is_map=True, options=options), watch=True
         )
@@ -208,13 +217,12 @@ class Client(
         session = self._core.stream.prepare() if watch else ""
         prepared = self._core.with_project(prepared)
         submitted = self._run(submitting.submit(prepared, session))
-        results = None
+        handle: JobHandle = JobHandle(self, submitted.id, prepared)
         if watch:
-            results = JobResults(submitted.id)
             self._core.stream.notices.expect(submitted.id, prepared.echo, prepared.spec)
-            self._core.stream.watch(submitted.id, results, session, submitted.master)
+            handle._watch(session, submitted.master)
         self._core.submitted.append(submitted.id)
-        return JobHandle(self, submitted.id, count=prepared.count, first=prepared.spec.first_index, results=results)
+        return handle
 
     # ------------------------------------------------------------ jobs
 

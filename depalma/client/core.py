@@ -103,6 +103,8 @@ class ClientCore:
         self._name = setup_method.private_workers()  #: for `JobSpec.client`
         self._fetchers = ThreadPool(_FETCHERS, "depalma-fetch")
         self.single_calls = SingleCalls(self.connections, self.stream)
+        #: Those that the handles of jobs have given out. The end of the program does not wait for them.
+        self.job_futures = PendingFutures(self.endpoints)
         self.cancellations = Cancellations()
         self.submitted: deque[int] = deque(maxlen=_REMEMBERED_JOBS)  #: the newest jobs that outlive the program
         self.forwarders: set[Forwarder] = set()
@@ -263,7 +265,7 @@ class ClientCore:
 
     def after_fork(self) -> None:
         """Gives a forked child connections, threads and jobs of its own."""
-        for futures in self.pending():
+        for futures in (*self.pending(), self.job_futures):
             futures.of_parent = True
         self.connections.after_fork()
         self.stream.after_fork()

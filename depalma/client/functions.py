@@ -10,6 +10,7 @@ import os
 import pickle
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
 from depalma.model.software.function_names import find, name_of
@@ -83,10 +84,23 @@ def _repeatably(pack: Callable[[], bytes], pickled_function: bytes = b"") -> byt
     return pickled
 
 
-def one_call_each(items: Iterable[object]) -> Iterator[Arguments]:
-    """Yields the arguments of the calls of a map."""
-    for item in items:
-        yield (item,), {}
+def one_call_each(*iterables: Any, strict: bool = True) -> Iterator[Arguments]:
+    """Yields the arguments of the calls of a map. Errors: with `strict`, ValueError if the lengths differ."""
+    # A job gives references to its tasks, for which no results have to come here.
+    iterators = [iter(one._as_items() if hasattr(type(one), "_as_items") else one) for one in iterables]
+    ended: list[int] = []  # The ValueError of a strict `zip` could not be told from one that an iterable raises.
+
+    def note_end(place: int) -> Iterator[object]:
+        ended.append(place)
+        yield from ()
+
+    for arguments in zip(*(chain(one, note_end(place)) for place, one in enumerate(iterators)), strict=False):
+        yield arguments, {}
+    if strict and (ended[0] > 0 or any(list(islice(one, 1)) for one in iterators[1:])):
+        raise ValueError(
+            f"map: iterable {ended[0] + 1} is shorter than another; "
+            "give iterables of one length, or strict=False to stop at the shortest"
+        )
 
 
 def _explain(error: Exception, values: dict[str, object]) -> None:

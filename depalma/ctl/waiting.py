@@ -89,11 +89,15 @@ def wait_for(
     # It still asks as one who waits, which spares the leader a look at all other jobs for this one's `actions`.
     view = session.run(job_routes.job_when_over(job, 0.0))
     session.be_patient(deadline)
+    has_told = session.structured
     while True:
         if watcher is not None:
             watcher(view)
         now = time.monotonic()
         if view["state"] in FINAL_STATES or (deadline is not None and now >= deadline):
             return view
+        if view["open"] and not (has_told or view["tasks"]["queued"] or view["tasks"]["running"]):
+            session.narrate(f"the tasks of job {job} have ended, but it is open to more until: depalmactl close {job}")
+            has_told = True
         left_s = slice_s if deadline is None else min(slice_s, deadline - now)
         view = session.run(job_routes.job_when_over(job, left_s))

@@ -1,10 +1,16 @@
-"""A future may stand anywhere in a call: the task waits for it on the cluster, and gets its value."""
+"""A future may stand anywhere in a call: the task waits for it on the cluster, and gets its value.
+
+A job is a sequence of such futures.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import copy
+import itertools
 import re
+import signal
 import subprocess
 import sys
 import time
@@ -17,8 +23,12 @@ from typing import Any
 
 import pytest
 
-from depalma import AsyncClient, Client, JobCancelled, JobFailed, JobTimeout, LocalCluster
+from depalma import AsyncClient, Client, DepalmaError, JobCancelled, JobFailed, JobTimeout, LocalCluster, TaskFuture
+from depalma.client.results.registry import ResultRegistry
+from depalma.client.transfers import blobs
+from depalma.model.protocols.results import ResultBatch
 from tests.support.rejections import rejected
+from tests.system.conftest import Ctl
 
 WAIT_S = 60
 
@@ -160,6 +170,9 @@ with depalma.Client() as client, client.executor(hold=True) as held:
     print([future.result() for future in early])
     point.result(), square.result()
     print([client.submit(is_point, point).result(), client.submit(getattr, square, "corners").result()])
+    points, squares = client.map(Point, [1, 2]), client.map(lambda _: shapes.Square(), [1])
+    print([*client.map(is_point, points).results(), *client.map(getattr, squares, ["corners"]).results()])
+    print(client.submit(lambda: [*map(is_point, points), squares[0].corners]).result())
 """
 
 
@@ -175,7 +188,7 @@ def test_a_value_brings_its_classes_to_the_next_task(environment: dict[str, str]
         timeout=120,
         check=False,
     )
-    assert done.stdout == "[True, 4]\n[True, 4]\n", done.stderr
+    assert done.stdout == "[True, 4]\n" * 2 + "[True, True, 4]\n" * 2, done.stderr
 
 
 def test_the_program_of_the_manual(environment: dict[str, str]) -> None:
@@ -262,3 +275,258 @@ def test_a_failure_keeps_the_notes_of_its_exception(client: Client) -> None:
     error = client.submit(fail).exception(WAIT_S)
     assert isinstance(error, JobFailed)
     assert error.__notes__ == ["On row 3"]
+
+
+# ---------------------------------------------------------------- a job is a sequence of futures
+
+
+def test_a_job_is_a_sequence_of_futures_also_for_another_client(client: Client, cluster: LocalCluster) -> None:
+    job = client.map(partial(truediv, 6), [1, 2, 0, 3], hold=True)
+    assert (len(job), job[-1].task_id, job[0].done()) == (4, f"{job.id}.3", False)
+    assert isinstance(job[0], TaskFuture)
+    assert [job[1], job[2]] == job[1:3] == list(job)[1:3] == list(reversed(job))[2:0:-1]
+    with pytest.raises(IndexError, match="has 4 tasks"):
+        job[-5]
+    assert job[1].cancel()
+    client._core.cancellations.wait()
+    job.release()
+    assert set(concurrent.futures.as_completed(job, WAIT_S)) == set(job)
+    assert (job[0].result(), job[1].cancelled(), job[3].host) == (6, True, job.tasks()[3].host)
+    with cluster.client() as colleague:
+        again = colleague.job(job.id)
+        assert not concurrent.futures.wait(again, 0).not_done, "the futures of ended tasks are done at once"
+        kinds = (type(None), JobCancelled, ZeroDivisionError, type(None))
+        assert all(isinstance(future.exception(), kind) for future, kind in zip(again, kinds, strict=True))
+        assert colleague.submit(sum, [again[0], again[3]]).result(WAIT_S) == 8
+        assert isinstance(colleague.submit(sum, again[2:]).exception(WAIT_S), ZeroDivisionError)
+        assert again != job
+        assert len({again, job, job}) == 2
+
+
+def test_a_job_or_one_of_its_tasks_may_stand_in_any_call(client: Client) -> None:
+    job = client.map(abs, [-1, -2, -3], hold=True)
+    with client.executor() as executor:
+        futures = [
+            client.submit(sum, job),
+            client.submit(lambda: sum(job)),
+            client.submit(lambda held: held["all"][0] + held["last"] + 2, {"all": job, "last": job[-1]}),
+            executor.submit(sum, client.put(job)),
+            client.submit("operator:add", job[2], job[2]),
+            *client.map(lambda item: sum(job) * item, [1, 1]),
+            client.map(lambda item: sum(job) + item - 1, job, reuse=True)[0],
+        ]
+        of_executor = executor.map(add, job, job)
+        job.release()
+        assert [future.result(WAIT_S) for future in futures] == [6] * len(futures)
+        assert list(of_executor) == [2, 4, 6]
+    assert client.submit(sorted, list(job.as_completed())).result(WAIT_S) == [1, 2, 3]
+    assert client.submit(repr, client.map(abs, [])).result(WAIT_S) == "[]"
+
+
+@pytest.fixture
+def downloads(monkeypatch: pytest.MonkeyPatch) -> list[object]:
+    """The jobs of which a small value has come to this process, and the sizes of the large ones."""
+    seen: list[object] = []
+    accept, download_whole = ResultRegistry.accept, blobs.download_whole
+
+    def spy_on_stream(registry: ResultRegistry, batch: ResultBatch, **keywords: Any) -> None:
+        seen.extend(batch.job for one in batch.results if one.result is not None and one.result.inline)
+        accept(registry, batch, **keywords)
+
+    def spy_on_blobs(payload: Any) -> Any:
+        seen.append(f"{payload.size_bytes // 1000} kB")
+        return download_whole(payload)
+
+    monkeypatch.setattr(ResultRegistry, "accept", spy_on_stream)
+    monkeypatch.setattr(blobs, "download_whole", spy_on_blobs)
+    return seen
+
+
+@pytest.mark.parametrize("durable", [True, False])
+def test_a_chained_task_waits_only_for_its_source_and_no_value_comes_here(
+    client: Client, gate: Gate, downloads: list[object], durable: bool
+) -> None:
+    first = client.map(bytes, [gate.submit(abs, 5), 10, 100_000], hold=True, durable=durable)
+    second = client.map(len, first)
+    first.release()
+    assert [future.result(WAIT_S) for future in second[1:]] == [10, 100_000]
+    assert [task.state for task in first.tasks()] == ["blocked", "succeeded", "succeeded"]
+    gate.open()
+    assert second[0].result(WAIT_S) == 5
+    first.wait(WAIT_S)
+    assert set(downloads) - {gate.executor.job_id} == {second.id}
+
+    assert not concurrent.futures.wait(first, WAIT_S).not_done
+    assert "100 kB" not in downloads
+    assert [len(future.result()) for future in first] == [5, 10, 100_000]
+    assert {first.id, "100 kB"} <= set(downloads)
+
+
+def test_the_values_of_a_chained_job_can_still_be_read_while_it_runs(client: Client, gate: Gate) -> None:
+    first = client.map(abs, [-1, gate.submit(abs, -2)])
+    second = client.map(str, first)
+    assert second[0].result(WAIT_S) == "1"
+    values = first.results(WAIT_S)
+    assert next(values) == 1
+    gate.open()
+    assert list(values) == [2]
+
+
+def test_a_map_takes_several_iterables(client: Client) -> None:
+    powers = client.map(pow, [2, 3], iter([3, 2]))
+    graph = client.graph()
+    graph.map("sums", "operator:add", powers, itertools.repeat(1), strict=False)
+    growing = client.map(add, powers, powers, open=True)
+    growing.add([1], [2])
+    growing.close()
+    assert list(graph.submit()["sums"].results(WAIT_S)) == [9, 10]
+    assert list(growing.results(WAIT_S)) == [16, 18, 3]
+    assert list(client.map(fn=abs, items=[-1]).results(WAIT_S)) == [1]
+
+
+def test_a_retry_gives_new_futures_and_brings_the_chain_back(client: Client, tmp_path: Path) -> None:
+    first = client.map(Path.read_text, [tmp_path / "late"])
+    second, failed = client.map(len, first), first[0]
+    assert isinstance(second[0].exception(WAIT_S), FileNotFoundError)
+    (tmp_path / "late").write_text("here")
+    assert first.retry()
+    assert first[0].result(WAIT_S) == "here"
+    assert isinstance(failed.exception(), FileNotFoundError)
+    assert client.job(second.id)[0].result(WAIT_S) == 4
+
+
+def test_the_futures_of_commands_copies_and_removed_jobs(client: Client) -> None:
+    for array, indices in (("5-6", [5, 6]), ("1,7", [0, 1])):
+        command = client.command(["true"], array=array)
+        for handle in (command, client.job(command.id)):
+            assert [(future.index, future.result(WAIT_S)) for future in handle] == [(index, 0) for index in indices]
+            for mistake in (partial(client.map, abs, handle), partial(client.submit, abs, handle[0])):
+                with pytest.raises(TypeError, match="runs a command"):
+                    mistake()
+    job = client.map(abs, [-1, -2]).wait(WAIT_S)
+    copy_of_task = client.submit_like(f"{job.id}.1")
+    assert list(client.map(str, copy_of_task).results(WAIT_S)) == ["2"]
+    client.remove_jobs(job)
+    removed = client.job(job.id)
+    assert len(removed) == 2
+    with pytest.raises(DepalmaError, match="removed"):
+        removed[0].result(WAIT_S)
+    with pytest.raises(JobCancelled, match="removed"):
+        client.submit(sum, removed).result(WAIT_S)
+
+
+def test_a_job_is_still_one_job_where_it_was_before(client: Client) -> None:
+    empty, waiting = client.map(abs, [], open=True), client.command(["true"], hold=True)
+    assert (bool(empty), len(empty), list(empty)) == (True, 0, [])
+    assert repr(empty) == f"<JobHandle {empty.id}>"
+    for option in ("inputs", "arguments", "tags"):
+        with pytest.raises(ValueError, match=f"{option}: <JobHandle"):
+            client.command(["true"], **{option: empty})
+    later = client.command(["true"], after=empty)
+    for_each = client.command(["true"], each_file=f"job:{waiting.id}/*")
+    with pytest.raises(DepalmaError, match="has yet to get its tasks"):
+        len(for_each)
+    empty.add([-1])
+    assert (len(empty), empty[0].result(WAIT_S)) == (1, 1)
+    assert client.cancel(empty, later, for_each, waiting)
+
+
+def test_a_job_beyond_the_limit_is_refused_before_anything_is_pickled(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    job = client.map(abs, range(3))
+    monkeypatch.setattr("depalma.client.submission.sources.MAX_SOURCES", 2)
+    for too_much in (partial(client.map, abs, job), partial(client.submit, sum, job), partial(client.map, abs, job[:])):
+        with rejected("too_large"):
+            too_much()
+    assert list(client.map(abs, job[:2]).results(WAIT_S)) == [0, 1]
+
+
+def test_a_job_of_the_async_client_is_a_sequence_too(cluster: LocalCluster, downloads: list[object]) -> None:
+    async def work() -> None:
+        async with AsyncClient(cluster.masters, token_file=cluster.token_file) as client:
+            first = await client.map(bytes, [10, 100_000, -1])
+            second = await client.map(add, first, [b"x"] * 3)
+            again = await client.job(second.id)
+            assert (len(again), again[-1]) == (3, again[2])
+            assert await (await client.submit(len, again[1])) == 100_001
+            lengths = await client.map(len, again[:2])
+            assert sorted([await one for one in asyncio.as_completed(lengths)]) == [11, 100_001]
+            assert await (await client.submit(sum, lengths)) == 100_012
+            assert "100 kB" not in downloads
+            assert not (await asyncio.wait(first, timeout=WAIT_S))[1]
+            small, large, error = await asyncio.gather(*first, return_exceptions=True)
+            assert (len(small), len(large), isinstance(error, ValueError)) == (10, 100_000, True)
+
+            held = await client.map(abs, [1], hold=True)
+            held[0].cancel()
+            assert (await held.wait(WAIT_S)).state == "cancelled"
+
+    asyncio.run(work())
+
+
+_KILLED = """
+import os, depalma
+client = depalma.Client()
+executor = client.executor()
+futures = [executor.submit(abs, -number) for number in range(3)]
+[future.result() for future in futures]
+print(executor.job_id, flush=True)
+os.kill(os.getpid(), 9)
+"""
+
+
+def test_the_results_of_a_killed_program_can_be_read(
+    client: Client, cluster: LocalCluster, ctl: Ctl, environment: dict[str, str]
+) -> None:
+    killed = subprocess.run([sys.executable, "-c", _KILLED], env=environment, capture_output=True, check=False)
+    assert killed.returncode == -signal.SIGKILL, killed.stderr
+    job = client.job(int(killed.stdout))
+    assert list(job.results(WAIT_S)) == [future.result(0) for future in job] == [0, 1, 2]
+    assert sorted(task.index for task in job.as_completed(WAIT_S)) == [0, 1, 2]
+    assert client.submit(sum, job).result(WAIT_S) == 3
+    assert ctl("result", str(job.id)).stdout == "0\n1\n2\n"
+
+    async def read() -> tuple[list[int], int]:
+        async with AsyncClient(cluster.masters, token_file=cluster.token_file) as other:
+            handle = await other.job(job.id)
+            return [value async for value in handle.results()], len([task async for task in handle.as_completed()])
+
+    assert asyncio.run(asyncio.wait_for(read(), WAIT_S)) == ([0, 1, 2], 3)
+    with pytest.raises(TimeoutError, match=rf"open to more until client.job\({job.id}\).close"):
+        job.wait(0)
+    assert f"depalmactl close {job.id}" in ctl("wait", str(job.id), "--timeout", "0.2s", code=124).stderr
+    job.close()
+    assert job.wait(WAIT_S).state == "succeeded"
+
+
+def test_only_the_handle_that_has_opened_a_job_waits_for_more(client: Client) -> None:
+    job = client.map(abs, [-1], open=True)
+    values, of_other = job.results(WAIT_S), client.job(job.id).as_completed(WAIT_S)
+    assert (next(values), next(of_other).index) == (1, 0)
+    job.add([-2])
+    assert next(values) == 2
+    assert list(of_other) == []
+    job.close()
+    assert list(values) == []
+
+
+_LEAVING = """
+import os, depalma
+job = depalma.Client().map(abs, [1], hold=True)
+future = job[0]
+if os.fork() == 0:
+    try:
+        future.result(30)
+    except depalma.DepalmaError as error:
+        print("forked" in str(error), job[0] is future, flush=True)
+    os._exit(0)
+os.wait()
+print(job.id)
+"""
+
+
+def test_a_program_does_not_wait_for_the_futures_of_a_map(client: Client, environment: dict[str, str]) -> None:
+    printed = subprocess.check_output([sys.executable, "-c", _LEAVING], env=environment, text=True, timeout=WAIT_S)
+    assert printed.split()[:2] == ["True", "False"]
+    assert client.job(int(printed.split()[2])).cancel()

@@ -33,6 +33,7 @@ from depalma.shipping.results import Data
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
 
+    from depalma.client.core import ClientCore
     from depalma.client.http.transport import Endpoints
 
     R = TypeVar("R", default=Any)  #: what a function returns
@@ -193,7 +194,7 @@ class TaskFuture(Future[R], FutureArgument):
     def result(self, timeout: float | None = None) -> R:
         """Returns what the function returned. Errors: the task's, CancelledError, TimeoutError.
 
-        A large value is downloaded only now if the job has `durable=False`, or if it is an argument of another call.
+        A large value is downloaded only now if the future is a job's, an argument of another call, or not `durable`.
         """
         self._refuse_parents()
         began = time.monotonic()
@@ -264,16 +265,9 @@ class TaskFuture(Future[R], FutureArgument):
 
         A small value that has arrived already is embedded, so that the other task need not depend on this one.
         """
-        keys = repeatable.future_keys.get()
-        if self._small_result and keys is None:
-            data = Packed(self._small_result)
-        else:
-            key = self._key if keys is None else keys.setdefault(self, -1 - len(keys))
-            data = Packed(pickle.dumps(Applied(source_results.value_of, key), PROTOCOL))
-            data.futures = (self,)
-        data.modules = self._modules
-        data.has_definitions = True  # The value is not known, so it may hold classes of the script.
-        return ResultOfTask(data)
+        if self._small_result and repeatable.future_keys.get() is None:
+            return _result_of_task(Packed(self._small_result), self._modules)
+        return _placeholder(_value_of(self), (self,), self._modules)
 
     def _await_task(self) -> BaseException | None:
         """Waits until the cluster has this future's task, and returns None.
@@ -347,6 +341,64 @@ class TaskFuture(Future[R], FutureArgument):
             )
 
 
+class TaskReference(FutureArgument):
+    """A task of a job as the argument of another call. Unlike a future, it never gets the result, and costs little.
+
+    It has those members of a `TaskFuture` that a submission looks at.
+    """
+
+    def __init__(self, job: int, index: int, position: int, pending: PendingFutures, modules: frozenset[str]) -> None:
+        self._job = job
+        self.index = index
+        # All references to a task have one key, so a global that holds a job keeps its version from call to call.
+        self._key = job << 32 | position
+        self._pending = pending
+        self._modules = modules
+
+    def _as_argument(self) -> Nested:
+        return _placeholder(_value_of(self), (self,), self._modules)
+
+    def _await_task(self) -> None:
+        """Returns at once, since the cluster has the task."""
+
+    def done(self) -> bool:
+        """Returns False, since no result ever comes here."""
+        return False
+
+    def __eq__(self, other: object) -> bool:
+        return type(other) is TaskReference and (self._key, self._pending) == (other._key, other._pending)
+
+    def __hash__(self) -> int:
+        return self._key
+
+    def __repr__(self) -> str:
+        return f"task {self._job}.{self.index}"
+
+
+def values_of(tasks: Sequence[TaskReference], modules: frozenset[str]) -> Nested:
+    """Returns what stands in the pickle of a call for the list of the values of these tasks."""
+    return _placeholder([_value_of(task) for task in tasks], tasks, modules)
+
+
+def _value_of(task: TaskFuture | TaskReference) -> Applied:
+    """Returns what a worker unpickles as the value of a task."""
+    keys = repeatable.future_keys.get()
+    return Applied(source_results.value_of, task._key if keys is None else keys.setdefault(task, -1 - len(keys)))
+
+
+def _placeholder(value: object, tasks: Sequence[TaskFuture | TaskReference], modules: frozenset[str]) -> Nested:
+    """Returns what stands in the pickle of a call for a value that a worker makes from the results of these tasks."""
+    data = Packed(pickle.dumps(value, PROTOCOL))
+    data.futures = tuple(tasks)
+    return _result_of_task(data, modules)
+
+
+def _result_of_task(data: Packed, modules: frozenset[str]) -> Nested:
+    data.modules = modules
+    data.has_definitions = True  # The value is not known, so it may hold classes of the script.
+    return ResultOfTask(data)
+
+
 def _follow_cancellation(future: Any) -> None:
     """Cancels the task of a cancelled future, and wakes the threads that wait for it.
 
@@ -402,6 +454,36 @@ class MapFuture(TaskFuture[Any]):
     def _leave_remote(self, result: TaskResult, download: Download, original: bool) -> None:
         """Completes the future with a function that downloads the result, which `take` calls."""
         self._complete(self.set_result, partial(download, self._job, result))
+
+
+class JobTaskFuture(TaskFuture[R]):
+    """The future that a job's handle gives for one of its tasks.
+
+    Its value is neither downloaded nor unpickled before `result` is called, and never goes into another call from here.
+    """
+
+    _is_large = False  #: its value has to be downloaded
+
+    def __init__(self, core: ClientCore, job: int, index: int, as_argument: Callable[[int], Nested]) -> None:
+        super().__init__(core.cancel_soon)
+        self._job, self.index = job, index
+        self._core = core
+        self._task_as_argument = as_argument
+        core.job_futures.add(self)
+
+    def _take(self, result: TaskResult) -> None:
+        """Completes the future with a result of its task, unless an earlier one has done so."""
+        if self.done():
+            return
+        if result.state == "succeeded":
+            self.host, self.attempt = result.host, result.attempt
+            self._is_large = result.result is not None and bool(result.result.digest)
+            self._leave_remote(result, self._core.download, original=False)
+        else:
+            self.settle(self._job, result, self._core.with_data, original=False)
+
+    def _as_argument(self) -> Nested:
+        return self._task_as_argument(self.index)
 
 
 class LoneFuture(TaskFuture[R]):

@@ -11,6 +11,7 @@ from msgspec import Struct
 from depalma.client.api_call import ApiCall
 from depalma.client.decoding import decoded, decoded_rows
 from depalma.client.jobs import deadlocks
+from depalma.client.output.console import say
 from depalma.client.output.notebook_display import Rows
 from depalma.client.routes import history as history_routes
 from depalma.client.routes import job_control, job_output
@@ -57,8 +58,11 @@ def jobs(params: Mapping[str, object]) -> ApiCall[list[JobView]]:
     return decoded_rows((yield from job_routes.job_list(params, limit))["jobs"], JobView)
 
 
-def wait_job(job_id: int, timeout_s: float | None) -> ApiCall[JobView]:
-    """Returns the job when it is over. Errors: TimeoutError; in a task DepalmaError for a deadlock."""
+def wait_job(job_id: int, timeout_s: float | None, *, tells_of_open: bool = False) -> ApiCall[JobView]:
+    """Returns the job when it is over. Errors: TimeoutError; in a task DepalmaError for a deadlock.
+
+    With `tells_of_open`, it says once on stderr if the job only waits to be closed.
+    """
     watch = deadlocks.DeadlockWatch()
     deadline = None if timeout_s is None else time.monotonic() + timeout_s
     while True:
@@ -66,8 +70,13 @@ def wait_job(job_id: int, timeout_s: float | None) -> ApiCall[JobView]:
         view = decoded((yield from job_routes.job_when_over(job_id, slice_s)), JobView)
         if view.state in FINAL_STATES:
             return view
+        is_idle = view.open and not (view.tasks.queued or view.tasks.running)
+        why = f"its tasks have ended, but it is open to more until client.job({job_id}).close()" if is_idle else ""
         if deadline is not None and time.monotonic() >= deadline:
-            raise TimeoutError(f"job {view.id} is {view.state} after {timeout_s:g} s")
+            raise TimeoutError(f"job {view.id} is {view.state} after {timeout_s:g} s" + (why and f": {why}"))
+        if why and tells_of_open:
+            say(f"waiting for job {job_id}: {why}")
+            tells_of_open = False
         if errors := (yield from watch.look({job_id})):
             raise errors[job_id]
 

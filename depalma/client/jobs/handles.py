@@ -5,30 +5,34 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Generic, Literal, TypeVar, overload
 
 from depalma.client.api_call import ApiCall, Caller
 from depalma.client.core import CoreOwner, core_of
-from depalma.client.executors.futures import R
+from depalma.client.executors.futures import R, TaskFuture
 from depalma.client.jobs import calls
-from depalma.client.methods.jobs import JobHandleMethods
+from depalma.client.jobs.task_sequence import TaskSequence
+from depalma.client.process.background import in_background
 from depalma.client.results.job_results import JobResults
 from depalma.client.results.task_outcome import error_of, value_of
-from depalma.errors import DepalmaError
+from depalma.client.submission.specs import PreparedJob
 from depalma.model import FINAL_STATES, JobView
 from depalma.model.protocols.results import TaskResult
+from depalma.shipping.pickling import FutureArgument, Nested
 
 T = TypeVar("T")
 
 
-class TaskOutcome:
-    """How a task ended."""
+class TaskOutcome(FutureArgument):
+    """How a task ended. In the arguments of a call, it stands for the task's value."""
 
-    def __init__(self, job_id: int, result: TaskResult) -> None:
+    def __init__(self, job: TaskSequence[Any], result: TaskResult) -> None:
         self._result = result
-        self.job_id = job_id
+        self._job = job
+        self.job_id = job.id
         self.index = result.task
 
     @property
@@ -59,13 +63,16 @@ class TaskOutcome:
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.id} {self.state}>"
 
+    def _as_argument(self) -> Nested:
+        return self._job._task_as_argument(self.index)
+
 
 class TaskHandle(TaskOutcome):
     """A task that has ended."""
 
-    def __init__(self, client: CoreOwner, job_id: int, result: TaskResult) -> None:
-        super().__init__(job_id, result)
-        self._core = core_of(client)
+    def __init__(self, job: JobHandle, result: TaskResult) -> None:
+        super().__init__(job, result)
+        self._core = job._core
 
     @property
     def error(self) -> Exception | None:
@@ -91,24 +98,15 @@ class TaskHandle(TaskOutcome):
         return self._core.run(fetch_outputs(self.id, folder, force=force))
 
 
-class JobHandle(JobHandleMethods, Caller, Generic[R]):
-    """A job of the cluster. Dropping the handle does not affect the job."""
+class JobHandle(TaskSequence[TaskFuture[R]], Caller, Generic[R]):
+    """A job of the cluster. Dropping the handle does not affect the job.
 
-    def __init__(
-        self,
-        client: CoreOwner,
-        job_id: int,
-        *,
-        count: int | None = None,
-        first: int = 0,
-        results: JobResults | None = None,
-    ) -> None:
-        self.id = job_id
+    It is a sequence of the futures of its tasks. In the arguments of a call, it stands for the list of their values.
+    """
+
+    def __init__(self, client: CoreOwner, job_id: int, prepared: PreparedJob | None = None) -> None:
+        super().__init__(core_of(client), job_id, prepared)
         self._client = client
-        self._core = core_of(client)
-        self._count = count
-        self._first = first
-        self._results = results
 
     # ------------------------------------------------------------ results
 
@@ -120,13 +118,14 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
         """Yields the values of all tasks in order of index, each as soon as it is there.
 
         `timeout`: seconds from the call for all of it. With `return_errors` a failed task yields its error.
-        A pruned task always yields its `TaskPruned`.
+        A pruned task always yields its `TaskPruned`. Of an open job, only the handle that has opened it waits for
+        further tasks.
         Errors: JobFailed and its kin at the first other task that did not succeed, TimeoutError. In a gang, the error
         is that of the member that failed first.
         """
         deadline = None if timeout is None else time.monotonic() + timeout
         results = self._watched()
-        first, count = self._run(self._indices())
+        first, count = self._run(self._awaited())
         index = first
         while count is None or index < first + count:
             if index not in results.by_index:
@@ -135,10 +134,10 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
             if result is None:
                 if count is None:
                     return
-                raise DepalmaError(f"job {self.id} is {results.state} without an outcome of task {index}")
+                raise results.lack_of(index)
             if result.state != "succeeded" and not return_errors:
                 result = self._run(self._first_failure_in_gang(results, result))
-            handle = TaskHandle(self._client, self.id, result)
+            handle = TaskHandle(self, result)
             if result.state == "pruned" or (return_errors and result.state != "succeeded"):
                 yield handle.error
             else:
@@ -146,18 +145,22 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
             index += 1
 
     def as_completed(self, timeout: float | None = None) -> Iterator[TaskHandle]:
-        """Yields the tasks as they end, failed ones too. Errors: TimeoutError."""
+        """Yields the tasks as they end, failed ones too; of an open job, those of `results`. Errors: TimeoutError."""
         deadline = None if timeout is None else time.monotonic() + timeout
         results = self._watched()
+        left = self._run(self._left_of_open_job())
         position = 0
-        while True:
+        while left is None or left:
             if position >= len(results.order):
                 self._await(results, partial(results.arrived, position), deadline)
             result = results.at_position(position)
             if result is None:
                 return
             position += 1
-            yield TaskHandle(self._client, self.id, result)
+            if left is None or result.task in left:
+                if left is not None:
+                    left.remove(result.task)
+                yield TaskHandle(self, result)
 
     def follow(
         self, index: int | None = None, stream: str = "both", *, tail: int | None = None, grep: str | None = None
@@ -177,9 +180,9 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
             yield text
 
     def wait(self, timeout: float | None = None) -> JobHandle:
-        """Returns this job when it is over. Errors: TimeoutError."""
+        """Returns this job when it is over, which an open one is only after `close`. Errors: TimeoutError."""
         if self._view is None or self._view.state not in FINAL_STATES:
-            self._view = self._core.run(calls.wait_job(self.id, timeout))
+            self._view = self._core.run(calls.wait_job(self.id, timeout, tells_of_open=not self._is_opener))
         self._core.stream.notices.catch_up(self.id)
         self._core.stream.notices.show_warnings_of(self._view)
         return self
@@ -200,6 +203,18 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
 
     def _run(self, call: ApiCall[T]) -> T:
         return self._core.run(call)
+
+    def _futures(self, indices: range) -> Iterator[TaskFuture[R]]:
+        """Yields the futures of these tasks. Those of tasks that have ended are done, also in a new handle."""
+        before, results = self._results, self._watched()
+        if results is not before and not in_background():
+            tasks = self._run(calls.job(self.id)).tasks
+            ended = tasks.total - tasks.queued - tasks.running
+            with suppress(TimeoutError):  # Somebody has retried a task meanwhile, or the results are slow to come.
+                deadline = time.monotonic() + self._core.connections.deadline_s
+                self._await(results, lambda: len(results.by_index) >= ended or results.over, deadline)
+        for index in indices:
+            yield self._future(results, index)
 
     def _latest_view(self) -> ApiCall[JobView]:
         """Returns the job's view. Once the job has ended, the cached view is used and no request is made."""

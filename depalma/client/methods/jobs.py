@@ -229,8 +229,9 @@ class JobHandleMethods:
 
     id: int
     _core: ClientCore
-    _count: int | None  #: how many tasks; None: to be asked for
-    _first: int  #: index of the first task
+    _kind = ""  #: `command` or `function`; empty: to be asked for
+    _count: int | None = None  #: how many tasks it has for good; None: to be asked for
+    _first = 0  #: index of the first task
     _results: JobResults | None = None
     _view: JobView | None = None
 
@@ -380,13 +381,14 @@ class JobHandleMethods:
         return self.id in (yield from job_control.cancel([self.id]))
 
     @api_method
-    def add(self, items: Iterable[Any]) -> ApiCall[int]:
+    def add(self, items: Iterable[Any], *more: Iterable[Any]) -> ApiCall[int]:
         """Adds a task for each item to an open job: an argument of the command, or of the function that was mapped.
 
-        Returns the index of the first. Errors: Rejected (job_closed).
+        `more` are further arguments of a function, as in `Client.map`. Returns the index of the first task.
+        Errors: Rejected (job_closed).
         """
         view = yield from self._latest_view()
-        packed = specs.packed_items(view.kind, items)
+        packed = specs.packed_items(view.kind, items, *more)
         self._core.check_futures(packed)
         return (yield from submitting.add_tasks(self.id, packed))
 
@@ -436,20 +438,38 @@ class JobHandleMethods:
         final = self._view if self._view is not None and self._view.state in FINAL_STATES else None
         return display.job_html(self.id, final or display.glance(self._core.connections, calls.job_as_known(self.id)))
 
-    def _watched(self, notify: Callable[[], None] | None = None, session: str = "", master: str = "") -> JobResults:
-        """Returns the job's results, and subscribes to them at the first call, and again in a forked process.
+    def _watch(self, session: str = "", master: str = "", *, is_read: bool = False) -> JobResults:
+        """Subscribes to the job's results.
 
-        `notify` is called whenever results arrive. `session` and `master` are those of the job's submission, and may
-        save reopening the result stream.
+        `session` and `master` are those of the job's submission, and may save reopening the result stream.
         """
-        if self._results is None or self._results.process != os.getpid():
-            self._results = JobResults(self.id, notify=notify)
-            self._core.stream.watch(self.id, self._results, session, master)
-        return self._results
+        results = JobResults(self.id, notify=self._notifier())
+        if is_read:
+            results.begin_reading()
+        self._results = results
+        self._core.stream.watch(self.id, results, session, master)
+        return results
+
+    def _notifier(self) -> Callable[[], None] | None:
+        """Returns what is to be called whenever results arrive."""
+        return None
+
+    def _watched(self) -> JobResults:
+        """Returns the job's results with their values, and subscribes to them unless this process has done so."""
+        results = self._results
+        if results is None or results.process != os.getpid() or not results.begin_reading():
+            results = self._watch(is_read=True)
+        return results
 
     def _latest_view(self) -> ApiCall[JobView]:
         """Asks the leader for the job's view. `JobHandle` overrides this to cache the view of an ended job."""
-        return (yield from calls.job(self.id))
+        view = yield from calls.job(self.id)
+        self._kind = view.kind
+        if view.asked is not None:
+            self._first = view.asked.first_index
+            if not _may_grow(view):
+                self._count = view.tasks.total
+        return view
 
     def _first_failure_in_gang(self, results: JobResults, result: TaskResult) -> ApiCall[TaskResult]:
         """Returns the result of the member that has ended a task's gang by failing, or else the task's own.
@@ -474,12 +494,20 @@ class JobHandleMethods:
         """
         if self._count is None:
             view = yield from self._latest_view()
-            if view.awaits_tasks or (view.open and view.state not in FINAL_STATES):
-                return 0, None
+            yield from self._note_indices(view)
+        return self._first, self._count
+
+    def _note_indices(self, view: JobView) -> ApiCall[None]:
+        """Caches the indices of the tasks if they are final, also from a view that does not tell the first one."""
+        if self._count is None and not _may_grow(view):
             first = yield from calls.tasks(self.id, limit=1)
             self._first = first[0].index if first else 0
             self._count = view.tasks.total
-        return self._first, self._count
+
+
+def _may_grow(view: JobView) -> bool:
+    """Returns whether a job may get more tasks than it has."""
+    return view.awaits_tasks or (view.open and view.state not in FINAL_STATES)
 
 
 def _with_job_ids(tasks: tuple[str, ...]) -> ApiCall[list[str]]:

@@ -5,13 +5,17 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
 from depalma.errors import DepalmaError
 from depalma.model.protocols.results import TaskResult
 
+if TYPE_CHECKING:
+    from depalma.client.executors.futures import JobTaskFuture
+
 
 class JobResults:
-    """A result sink that keeps everything, by index and in order of arrival."""
+    """A result sink that keeps everything, by index and in order of arrival, and completes the futures of the tasks."""
 
     def __init__(self, job: int, *, notify: Callable[[], None] | None = None) -> None:
         self.job = job
@@ -20,6 +24,8 @@ class JobResults:
         self.order: list[TaskResult] = []
         self.state = ""  #: final state of the job; empty until then
         self.error: Exception | None = None
+        self.futures: dict[int, JobTaskFuture] = {}  #: by index; only those that somebody has asked for
+        self._is_read: bool | None = None  #: whether the program gets values from here; None: not decided yet
         self._changed = threading.Condition()
         self._notify = notify  #: wakes waiters of an event loop
 
@@ -33,7 +39,10 @@ class JobResults:
                 self.by_index[result.task] = result
                 if earlier is None or not earlier.on_host_only:  # A recomputed result is not yielded twice.
                     self.order.append(result)
+            awaited = [result for result in results if result.task in self.futures] if self.futures else ()
         self._tell()
+        for result in awaited:
+            self.futures[result.task]._take(result)
 
     def ended(self, state: str) -> None:
         """Notes the job's final state, and wakes the waiters. For `unknown`, they get an error."""
@@ -42,12 +51,25 @@ class JobResults:
                 self.error = DepalmaError(f"there is no job {self.job} (any more), or its results were removed")
             self.state = state
         self._tell()
+        self._fail_futures()
 
     def broken(self, error: Exception) -> None:
         """Notes the error that has ended the result stream, and wakes the waiters, which raise it."""
         with self._changed:
             self.error = error
         self._tell()
+        self._fail_futures()
+
+    def needs_values(self) -> bool:
+        """Returns whether results still have to come with their values."""
+        return self._is_read is not False
+
+    def _fail_futures(self) -> None:
+        """Fails the futures of the tasks whose results have not come, and never will."""
+        with self._changed:
+            left = [future for index, future in self.futures.items() if index not in self.by_index]
+        for future in left:
+            future.fail(self.lack_of(future.index))
 
     def _tell(self) -> None:
         """Wakes the threads and the coroutines that wait for results."""
@@ -57,6 +79,36 @@ class JobResults:
             self._notify()
 
     # ------------------------------------------------------------ for those who wait
+
+    def begin_reading(self) -> bool:
+        """Notes that the program gets values from here. Returns False if it is too late, after `give_up_values`."""
+        with self._changed:
+            self._is_read = self._is_read is not False
+            return self._is_read
+
+    def give_up_values(self) -> bool:
+        """Does without the values that are yet to come, unless they are read. Returns whether that is new."""
+        with self._changed:
+            if self._is_read is not None or self.over:
+                return False
+            self._is_read = False
+            return True
+
+    def adopt(self, future: JobTaskFuture) -> JobTaskFuture:
+        """Completes a future with the result of its task, now or later. Returns it, or that of a quicker thread."""
+        with self._changed:
+            if (earlier := self.futures.setdefault(future.index, future)) is not future:
+                return earlier
+            result, is_over = self.by_index.get(future.index), self.over
+        if result is not None:
+            future._take(result)
+        elif is_over:
+            future.fail(self.lack_of(future.index))
+        return future
+
+    def lack_of(self, index: int) -> Exception:
+        """Returns why a task has no result here, although no more results will come."""
+        return self.error or DepalmaError(f"job {self.job} is {self.state} without an outcome of task {index}")
 
     @property
     def over(self) -> bool:

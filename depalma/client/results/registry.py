@@ -11,7 +11,7 @@ Results may arrive before the response to their job's submission. They are kept 
 from __future__ import annotations
 
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import Protocol
 
@@ -40,11 +40,12 @@ _CURSOR = attrgetter("cursor")
 class _Reader:
     """One sink of a job, and how many results it has received."""
 
-    __slots__ = ("cursor", "sink")
+    __slots__ = ("cursor", "needs_values", "sink")
 
-    def __init__(self, sink: ResultSink, cursor: int) -> None:
+    def __init__(self, sink: ResultSink, cursor: int, needs_values: Callable[[], bool] | None) -> None:
         self.sink = sink
         self.cursor = cursor
+        self.needs_values = needs_values  #: None: always
 
 
 class _Entry:
@@ -64,9 +65,14 @@ class _Entry:
         """The position of the first result that some sink has not received yet."""
         return min(map(_CURSOR, self.readers), default=len(self.unclaimed))
 
+    @property
+    def needs_values(self) -> bool:
+        """Whether some sink, or one that is yet to come, wants more than to know how the tasks ended."""
+        return not self.readers or any(one.needs_values is None or one.needs_values() for one in self.readers)
+
 
 class CursorGap(Exception):
-    """A batch does not follow the known results: the stream must be opened again with the current cursors."""
+    """A batch lacks results or values that a sink needs: the stream must be opened again with the current cursors."""
 
 
 class ResultRegistry:
@@ -87,25 +93,31 @@ class ResultRegistry:
         with self._lock:
             return {job: entry.cursor for job, entry in self._entries.items() if not entry.final}
 
+    def without_values(self) -> set[int]:
+        """Returns the awaited jobs whose values no sink needs."""
+        with self._lock:
+            return {job for job, entry in self._entries.items() if not entry.needs_values}
+
     def cursor(self, job: int) -> int:
         """Returns how many results of a job are known."""
         entry = self._entries.get(job)
         return entry.cursor if entry else 0
 
-    def claim(self, job: int, sink: ResultSink) -> bool:
+    def claim(self, job: int, sink: ResultSink, needs_values: Callable[[], bool] | None = None) -> bool:
         """Subscribes a sink to a job's results, and delivers those that have arrived before the job had any sink.
 
         Returns False if other sinks have had results that this one needs: they must be requested again. Results of
-        tasks that were retried since are skipped.
+        tasks that were retried since are skipped. Once `needs_values` has returned False, results may come without
+        their payloads.
         """
         entry = self._entry(job)
         with entry.lock:
             if entry.readers:
                 in_step = entry.cursor == 0
-                entry.readers.append(_Reader(sink, 0))
+                entry.readers.append(_Reader(sink, 0, needs_values))
                 return in_step
             unclaimed, entry.unclaimed = entry.unclaimed, []
-            entry.readers.append(_Reader(sink, len(unclaimed)))
+            entry.readers.append(_Reader(sink, len(unclaimed), needs_values))
             if counting := [result for result in unclaimed if result.state != RETRIED]:
                 sink.deliver(counting)
             if entry.final:
@@ -117,10 +129,10 @@ class ResultRegistry:
         with self._lock:
             self._entries.pop(job, None)
 
-    def accept(self, batch: ResultBatch) -> None:
+    def accept(self, batch: ResultBatch, *, has_values: bool = True) -> None:
         """Delivers a batch's results to the sinks that have not had them, or keeps them if the job has no sink yet.
 
-        The job's last batch ends its sinks. Errors: CursorGap if results before the batch are missing.
+        The job's last batch ends its sinks. Errors: CursorGap if results before the batch, or values, are missing.
         """
         if batch.state == "unknown" and batch.job not in self._entries:
             return
@@ -129,6 +141,8 @@ class ResultRegistry:
             begin = batch.cursor - len(batch.results)
             if begin > entry.cursor:
                 raise CursorGap(f"job {batch.job}: results from {begin} on, {entry.cursor} are known")
+            if not has_values and entry.needs_values:
+                raise CursorGap(f"job {batch.job}: its values are needed, and were not asked for")
             if not entry.readers:
                 entry.unclaimed += batch.results[len(entry.unclaimed) - begin :]
                 entry.final = batch.state if batch.final else ""

@@ -99,9 +99,9 @@ class ResultStream:
         """Delivers all results of a job to `sink`.
 
         The stream is reopened, unless the job was submitted with the `session` of the open stream to the `master` that
-        serves it.
+        serves it. A sink may have a method `needs_values`, as `ResultRegistry.claim` takes it.
         """
-        in_step = self.registry.claim(job, self.notices.around(job, sink))
+        in_step = self.registry.claim(job, self.notices.around(job, sink), getattr(sink, "needs_values", None))
         if job not in self.registry:  # it ended before it was claimed
             return
         with self._changed:
@@ -115,6 +115,11 @@ class ResultStream:
             self._changed.notify_all()
         if closed:  # the other sinks were told before this one was added
             self.registry.fail(DepalmaError("the client is closed"))
+
+    def spare_values(self) -> None:
+        """Reopens the stream without the values that no sink needs any more."""
+        with self._changed:
+            self._ask_again()
 
     def _start(self) -> None:
         """Starts the reading thread, unless one runs or the client is closed. The caller holds the lock."""
@@ -205,7 +210,8 @@ class ResultStream:
         if len(cursors) > _MAX_JOBS:  # The other jobs count as in doubt, and so cause a later reopening.
             self._in_doubt.extend((job, time.monotonic()) for job in islice(cursors, _MAX_JOBS, None))
             cursors = dict(islice(cursors.items(), _MAX_JOBS))
-        request = submitting.results_request(session, cursors)
+        without_values = self.registry.without_values().intersection(cursors)
+        request = submitting.results_request(session, cursors, without_values)
         self._down_since = self._down_since or time.monotonic()
         stream = self._connections.open_stream(request, deadline_s=self._connections.deadline_s)
         self._down_since = None
@@ -216,7 +222,7 @@ class ResultStream:
                     return
                 self._session, self._master, self._stream = session, stream.answer.master, stream
                 self._changed.notify_all()
-            self._read(stream, enough)
+            self._read(stream, enough, without_values)
         except FAILURES:
             if not self._reopen:
                 self._connections.endpoints.unreachable(stream.url, time.monotonic())
@@ -226,7 +232,7 @@ class ResultStream:
                 self._session, self._stream = "", None
             stream.close()
 
-    def _read(self, stream: HttpStream, enough: Callable[[], bool]) -> None:
+    def _read(self, stream: HttpStream, enough: Callable[[], bool], without_values: set[int]) -> None:
         """Passes the stream's batches to the registry, until the stream ends, has been idle for IDLE_S, or has to be
         reopened.
         """
@@ -236,7 +242,7 @@ class ResultStream:
             if not data:
                 return
             for batch in reader.feed(data):
-                self.registry.accept(batch)
+                self.registry.accept(batch, has_values=batch.job not in without_values)
             if deadlocks.at_risk:
                 for job, error in api_call.run(watch.look(self.registry), self._connections.call).items():
                     self.registry.fail_job(job, error)

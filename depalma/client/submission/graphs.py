@@ -73,10 +73,19 @@ class JobGraph:
         prepared = _command_job(argv, options_left)
         return self._add(name, prepared, dependencies)
 
-    def map(self, name: str, /, fn: Function, items: Iterable[Any], **options: Unpack[specs.FunctionOptions]) -> str:
+    def map(
+        self,
+        name: str,
+        /,
+        fn: Function,
+        items: Iterable[Any],
+        *more: Iterable[Any],
+        strict: bool = True,
+        **options: Unpack[specs.FunctionOptions],
+    ) -> str:
         """Adds a job with one call an item, see `Client.map`; returns its name."""
         dependencies, options_left = _split(name, dict(options))
-        calls = functions.one_call_each(items)
+        calls = functions.one_call_each(items, *more, strict=strict)
         return self._add(name, specs.function_job(fn, calls, is_map=True, options=options_left), dependencies)
 
     def _add(self, name: str, prepared: PreparedJob, dependencies: list[_Named]) -> str:
@@ -105,7 +114,7 @@ class Graph(JobGraph):
         ids = core_of(self._client).run(submitting.submit_graph(list(prepared_jobs.values())))
         expect_notices(core_of(self._client), prepared_jobs.values(), ids)
         return {
-            name: JobHandle(self._client, job, count=prepared.count, first=prepared.spec.first_index)
+            name: JobHandle(self._client, job, prepared)
             for (name, prepared), job in zip(prepared_jobs.items(), ids, strict=True)
         }
 

@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from depalma.client.connecting.login import login_name
-from depalma.client.submission.job_inputs import data_version, is_job_or_task, split_inputs
+from depalma.client.submission.job_inputs import data_version, is_job_or_task, is_several, split_inputs
 from depalma.model.attempts.in_task import AGENT_SOCKET, JOB_USER, own_attempt
 from depalma.model.attempts.signals import SignalOption, parse_signal_option
 from depalma.model.jobs import MAX_TASKS, OPTIONS, Alternative, DataVersion, Dependency, EachFile, Parent
@@ -146,8 +146,8 @@ def several(name: str, given: Any, kind: type) -> tuple[Any, ...]:
 
 
 def listed(name: str, given: Any, what: str) -> tuple[Any, ...]:
-    """Returns the items of any iterable but a text, bytes or a mapping. `what` names them in the error."""
-    if isinstance(given, str | bytes | Mapping) or not isinstance(given, Iterable):
+    """Returns the items of a value that `is_several`. `what` names them in the error."""
+    if not is_several(given):
         raise bad_option(name, given, f"a list of {what}")
     return tuple(given)
 

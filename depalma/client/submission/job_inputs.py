@@ -28,11 +28,16 @@ class Inputs(NamedTuple):
     jobs: list[JobInput]
 
 
+def is_several(given: object) -> bool:
+    """Returns whether an option's value is a list of values: any iterable but a text, bytes, a mapping or a job."""
+    is_job = hasattr(type(given), "_as_items")  # Importing its class would slow down each start of `depalmactl`.
+    return isinstance(given, Iterable) and not isinstance(given, str | bytes | Mapping) and not is_job
+
+
 def split_inputs(given: Any) -> Inputs:
     """Divides the option `inputs` into local paths and jobs. A file named `job:42` stays a file. Errors: ValueError."""
-    is_several = isinstance(given, Iterable) and not isinstance(given, str | bytes | Mapping)
     inputs = Inputs([], [])
-    for entry in given if is_several else filter(None, [given]):
+    for entry in given if is_several(given) else filter(None, [given]):
         if not isinstance(entry, str | os.PathLike):
             raise ValueError(f"inputs: {entry!r:.80} given; allowed: a list of paths, or of PATH=NAME, or of job:ID")
         source, _, directory = str(entry).partition("=")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -12,14 +12,14 @@ from depalma.model.submission.sources import MAX_SOURCES, Source, SourceGroup
 from depalma.shipping.pickling import Packed
 
 if TYPE_CHECKING:
-    from depalma.client.executors.futures import TaskFuture
+    from depalma.client.executors.futures import TaskFuture, TaskReference
     from depalma.client.http.transport import Endpoints
 
 #: For the futures of the calls that are being sent, the `job` and `task` by which a later one of these names them.
-SentTogether = Mapping["TaskFuture", tuple[int, int]]
+SentTogether = Mapping[Any, tuple[int, int]]
 
 
-def futures_in(pickles: Iterable[bytes]) -> list[TaskFuture]:
+def futures_in(pickles: Iterable[bytes]) -> list[TaskFuture | TaskReference]:
     """Returns the futures that these pickles refer to in place of values, each once."""
     return list(dict.fromkeys(future for one in pickles if isinstance(one, Packed) for future in one.futures))
 
@@ -29,7 +29,7 @@ def modules_in(pickles: Iterable[bytes]) -> frozenset[str]:
     return frozenset[str]().union(*(one.modules for one in pickles if isinstance(one, Packed)))
 
 
-def check_cluster(futures: Iterable[TaskFuture], endpoints: Endpoints) -> None:
+def check_cluster(futures: Iterable[TaskFuture | TaskReference], endpoints: Endpoints) -> None:
     """Refuses a future of another cluster, because its job id would mean a different job in this one.
 
     Errors: ValueError.
@@ -40,7 +40,7 @@ def check_cluster(futures: Iterable[TaskFuture], endpoints: Endpoints) -> None:
             raise ValueError(f"{future!r} belongs to another cluster: pass its result() in its place")
 
 
-def first_unsent(futures: Iterable[TaskFuture], together: SentTogether) -> BaseException | None:
+def first_unsent(futures: Iterable[TaskFuture | TaskReference], together: SentTogether) -> BaseException | None:
     """Waits until the futures have tasks, except those that are sent `together` with the caller's.
 
     Returns the error of the first that never will, or None.
@@ -64,19 +64,32 @@ def source_groups(function: bytes, calls: Sequence[bytes], together: SentTogethe
     error = first_unsent(futures, together)
     if error is not None:
         raise error
-    task_of = {future: together.get(future, (future._job, future.index)) for future in futures}
     groups: list[SourceGroup] = []
-    previous: list[Source] = []
+    total, previous, needed = 0, None, list[Source]()
     for position, call in enumerate(calls):
         keys = getattr(call, "future_keys", None) or {}
-        needed = [Source(keys.get(future, future._key), *task_of[future]) for future in futures_in((function, call))]
-        if needed and needed == previous:
+        # The function may hold a whole job, whose tasks must not be listed again for each call.
+        if (own := (getattr(call, "futures", ()), keys)) != previous:
+            previous, before = own, needed
+            needed = [
+                Source(keys.get(future, future._key), *together.get(future, (future._job, future.index)))
+                for future in futures_in((function, call))
+            ]
+            if needed and needed != before:
+                total += len(needed)
+                check_count(total)
+                groups.append(SourceGroup(position, 1, tuple(needed)))
+                continue
+        if needed:
             groups[-1] = replace(groups[-1], count=groups[-1].count + 1)
-        elif needed:
-            groups.append(SourceGroup(position, 1, tuple(needed)))
-        previous = needed
-    total = sum(len(group.sources) for group in groups)
-    if total > MAX_SOURCES:
-        message = f"{total} futures are arguments in one submission; allowed: {MAX_SOURCES}. Submit it in parts"
-        raise Rejected(message, code="too_large")
     return tuple(groups)
+
+
+def check_count(count: int) -> None:
+    """Refuses more sources than one submission may have. Errors: Rejected (too_large)."""
+    if count > MAX_SOURCES:
+        raise Rejected(
+            f"at least {count:,} futures are arguments in one submission; allowed: {MAX_SOURCES:,}. "
+            f"Submit it in parts, such as job[:{MAX_SOURCES:_}]",
+            code="too_large",
+        )

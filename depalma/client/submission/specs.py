@@ -274,14 +274,16 @@ def _for_each_host(items: list[T], values: Mapping[str, Any]) -> list[T]:
     return [item for item in items for _ in range(values["hosts"])] if "hosts" in values else items
 
 
-def packed_items(kind: str, items: Iterable[Any]) -> list[bytes]:
+def packed_items(kind: str, items: Iterable[Any], *more: Iterable[Any]) -> list[bytes]:
     """Returns the bytes of tasks that are added to a job: one an argument of its command, or of its function.
 
     Errors: ValueError, pickling errors.
     """
-    if kind == "command":
-        return _encoded("items", items)
-    return _with_their_code([functions.pack_call(None, (item,), {}) for item in items])
+    if kind != "command":
+        return _with_their_code([functions.pack_call(None, *call) for call in functions.one_call_each(items, *more)])
+    if more:
+        raise ValueError("a task that is added to a command has one argument, so give one iterable")
+    return _encoded("items", items)
 
 
 def _with_their_code(calls: Sequence[bytes]) -> list[bytes]:

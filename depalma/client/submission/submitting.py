@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -210,7 +210,8 @@ def blob(payload: Payload) -> ApiCall[bytes | bytearray | memoryview]:
     return (yield from blobs.download_whole(payload))
 
 
-def results_request(session: str, cursors: Mapping[int, int], follow: bool = True) -> Request:
+def results_request(session: str, cursors: Mapping[int, int], without_values: Iterable[int] = ()) -> Request:
     """Returns the request that opens a stream of results."""
-    body = ResultsRequest(session=session, cursors={str(job): cursor for job, cursor in cursors.items()}, follow=follow)
+    by_text = {str(job): cursor for job, cursor in cursors.items()}
+    body = ResultsRequest(session=session, cursors=by_text, without_values=tuple(without_values))
     return submissions.results_request(msgspec.msgpack.encode(body), stream=True)

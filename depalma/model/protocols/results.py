@@ -31,12 +31,13 @@ KEEP_ALIVE_S = 0.4
 SILENCE_S = 1.0
 
 
-class ResultsRequest(Struct, frozen=True, forbid_unknown_fields=True):
+class ResultsRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The body of `POST /v1/results`. `cursors`: job id (as text) to how many of its results are known already."""
 
     session: str = ""
     cursors: dict[str, int] = {}
     follow: bool = True
+    without_values: tuple[int, ...] = ()  #: jobs of which to tell only how their tasks ended
 
 
 class TaskResult(Struct, frozen=True, array_like=True, gc=False):

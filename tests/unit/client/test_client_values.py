@@ -138,6 +138,14 @@ def test_a_map_is_one_spec_with_its_function_beside_it() -> None:
     assert work.spec.user
 
 
+@pytest.mark.parametrize(("lengths", "shorter"), [((1, 2), 1), ((2, 1), 2), ((0, 0, 1), 1), ((2, 2, 1), 3)])
+def test_a_map_drops_items_only_if_it_is_told_to(lengths: tuple[int, ...], shorter: int) -> None:
+    iterables = [[None] * length for length in lengths]
+    with pytest.raises(ValueError, match=f"iterable {shorter} is shorter.*strict=False"):
+        list(functions.one_call_each(*iterables))
+    assert list(functions.one_call_each(*iterables, strict=False)) == [((None,) * len(lengths), {})] * min(lengths)
+
+
 def test_a_function_by_reference_carries_no_pickle_and_runs_on_any_python() -> None:
     work = specs.function_job("pkg.mod:f", [((), {})], options={})
     assert (work.spec.function, work.spec.python, work.function, work.spec.name) == ("pkg.mod:f", "", b"", "f")

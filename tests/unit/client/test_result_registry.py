@@ -134,3 +134,19 @@ def test_any_mix_of_repeated_and_broken_streams_delivers_each_once_in_order(
     book.accept(batch(total, *range(begin, total), final=True))
     assert tasks_of(record) == list(range(total))
     assert record.over
+
+
+def test_results_without_values_never_reach_a_sink_that_reads_them() -> None:
+    book, unread, read = ResultRegistry(), JobResults(1), JobResults(1)
+    book.claim(1, unread, unread.needs_values)
+    assert not book.without_values()
+    assert unread.give_up_values()
+    assert not unread.begin_reading()
+    assert book.without_values() == {1}
+
+    assert read.begin_reading()
+    assert not read.give_up_values()
+    book.claim(1, read, read.needs_values)
+    with pytest.raises(CursorGap):  # This batch was on its way.
+        book.accept(batch(1, 0, final=True), has_values=False)
+    assert (read.order, book.cursors(), book.without_values()) == ([], {1: 0}, set())

@@ -110,6 +110,7 @@ class CompletionStream:
         self._services = services
         self._caller = CALLER.get()
         self._hub = services.notifier
+        self.without_values: frozenset[int] = frozenset()  #: jobs whose results are sent without their payloads
         self._jobs: dict[int, int] = {}  #: job → cursor
         self._begun: set[int] = set()  #: jobs that have had a batch
         self._changed_jobs: OrderedDict[int, None] = OrderedDict()  #: in the order of their changes
@@ -268,6 +269,8 @@ class CompletionStream:
                 self._services.blobs.referenced.note_owner([result.result.digest], owner_of(job))
             if job.sources is not None:
                 result = self._with_cause(result, cause_of(done))
+            if job.id in self.without_values:
+                result = replace(result, result=None)
             results.append(result)
             room -= _size_bytes(result)
             if room <= 0:
@@ -349,6 +352,8 @@ async def stream(api: Api, request: web.Request) -> web.StreamResponse:
         raise bad_field("session", wanted.session, f"up to {MAX_KEY_CHARACTERS} printable characters")
     if len(wanted.cursors) > MAX_JOBS:
         raise bad_field("cursors", f"{len(wanted.cursors)} jobs", f"up to {MAX_JOBS}")
+    if len(wanted.without_values) > MAX_JOBS:
+        raise bad_field("without_values", f"{len(wanted.without_values)} jobs", f"up to {MAX_JOBS}")
     cursors, slices = {}, Slices()
     for text, cursor in wanted.cursors.items():
         await slices.pause_if_due()
@@ -366,6 +371,7 @@ async def stream(api: Api, request: web.Request) -> web.StreamResponse:
     session = wanted.session and api.caller.scoped(wanted.session)
     response = live_response("application/octet-stream")
     results = request.app[STREAMS].open(session)
+    results.without_values = frozenset(wanted.without_values)
     try:
         for job, cursor in cursors.items():
             results.add(job, cursor)
