@@ -70,6 +70,27 @@ def pack_call(
         raise
 
 
+class ItemOfJob:
+    """The base of what a job gives a map as items. These have the same pickle, and differ only as its `futures`."""
+
+
+def pack_calls(calls: Iterable[Arguments], pickled_function: bytes = b"", *, reuse: bool = False) -> list[bytes]:
+    """Returns the bytes of the tasks of one job. The rest is as in `pack_call`."""
+    calls = iter(calls)
+    packed = []
+    for arguments, keywords in islice(calls, 1):
+        packed.append(pack_call(None, arguments, keywords, pickled_function, reuse=reuse))
+        if arguments and not reuse and all(isinstance(one, ItemOfJob) for one in arguments):
+            packed += [_with_futures(packed[0], tasks) for tasks, _ in calls]  # Pickling each takes 40 times as long.
+    return packed + [pack_call(None, args, kwargs, pickled_function, reuse=reuse) for args, kwargs in calls]
+
+
+def _with_futures(call: bytes, futures: tuple[object, ...]) -> Packed:
+    copy = Packed(call)
+    vars(copy).update(vars(call), futures=futures)
+    return copy
+
+
 def _repeatably(pack: Callable[[], bytes], pickled_function: bytes = b"") -> bytes:
     """Returns the pickle that `pack` makes, in the form for a job with `reuse`. A call gives its `pickled_function`."""
     keys = dict(getattr(pickled_function, "future_keys", None) or {})
@@ -87,7 +108,9 @@ def _repeatably(pack: Callable[[], bytes], pickled_function: bytes = b"") -> byt
 def one_call_each(*iterables: Any, strict: bool = True) -> Iterator[Arguments]:
     """Yields the arguments of the calls of a map. Errors: with `strict`, ValueError if the lengths differ."""
     # A job gives references to its tasks, for which no results have to come here.
-    iterators = [iter(one._as_items() if hasattr(type(one), "_as_items") else one) for one in iterables]
+    iterators = [
+        iter(one._as_items(at) if hasattr(type(one), "_as_items") else one) for at, one in enumerate(iterables)
+    ]
     ended: list[int] = []  # The ValueError of a strict `zip` could not be told from one that an iterable raises.
 
     def note_end(place: int) -> Iterator[object]:

@@ -21,6 +21,7 @@ from concurrent.futures import Future, InvalidStateError
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
+from depalma.client.functions import ItemOfJob
 from depalma.client.results.task_outcome import Downloaded, pool_error, value_of
 from depalma.errors import DepalmaError, JobCancelled
 from depalma.model import Payload
@@ -341,17 +342,16 @@ class TaskFuture(Future[R], FutureArgument):
             )
 
 
-class TaskReference(FutureArgument):
+class TaskReference(FutureArgument, ItemOfJob):
     """A task of a job as the argument of another call. Unlike a future, it never gets the result, and costs little.
 
     It has those members of a `TaskFuture` that a submission looks at.
     """
 
-    def __init__(self, job: int, index: int, position: int, pending: PendingFutures, modules: frozenset[str]) -> None:
+    def __init__(self, job: int, index: int, key: int, pending: PendingFutures, modules: frozenset[str]) -> None:
         self._job = job
         self.index = index
-        # All references to a task have one key, so a global that holds a job keeps its version from call to call.
-        self._key = job << 32 | position
+        self._key = key
         self._pending = pending
         self._modules = modules
 
@@ -366,10 +366,10 @@ class TaskReference(FutureArgument):
         return False
 
     def __eq__(self, other: object) -> bool:
-        return type(other) is TaskReference and (self._key, self._pending) == (other._key, other._pending)
+        return type(other) is TaskReference and vars(self) == vars(other)
 
     def __hash__(self) -> int:
-        return self._key
+        return hash((self._job, self.index))
 
     def __repr__(self) -> str:
         return f"task {self._job}.{self.index}"

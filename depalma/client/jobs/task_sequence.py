@@ -112,8 +112,11 @@ class TaskSequence(JobHandleMethods, FutureArgument, Sequence[F]):
 
     # ------------------------------------------------------------ in other calls
 
-    def _as_items(self) -> list[TaskReference]:
-        """Returns what stands for each task in other calls. Errors: TypeError, Rejected (too_large)."""
+    def _as_items(self, place: int | None = None) -> list[TaskReference]:
+        """Returns what stands for each task in other calls. Errors: TypeError, Rejected (too_large).
+
+        `place` is that of the job among the iterables of a map.
+        """
         indices = self._present()
         self._refuse_command()
         sources.check_count(len(indices))
@@ -121,7 +124,7 @@ class TaskSequence(JobHandleMethods, FutureArgument, Sequence[F]):
         # Small values come with the news that a task has ended. Now they are for other tasks, unless the program asks.
         if results is not None and results.process == os.getpid() and results.give_up_values():
             self._core.stream.spare_values()
-        return [self._reference(index) for index in indices]
+        return [self._reference(index, place) for index in indices]
 
     def _as_argument(self) -> Nested:
         return values_of(self._as_items(), self._modules)
@@ -131,8 +134,14 @@ class TaskSequence(JobHandleMethods, FutureArgument, Sequence[F]):
         self._refuse_command()
         return self._reference(index)._as_argument()
 
-    def _reference(self, index: int) -> TaskReference:
-        return TaskReference(self.id, index, index - self._first, self._core.job_futures, self._modules)
+    def _reference(self, index: int, place: int | None = None) -> TaskReference:
+        """Returns a reference to a task, with a key that no future has.
+
+        In a map the key is the place, so that all calls have one pickle. Elsewhere it is the same for each reference
+        to the task, so that a global that holds a job keeps its version from call to call.
+        """
+        key = (self.id << 32) + index - self._first if place is None else -1 - place
+        return TaskReference(self.id, index, key, self._core.job_futures, self._modules)
 
     def _refuse_command(self) -> None:
         if self._kind == "command":

@@ -280,7 +280,7 @@ def packed_items(kind: str, items: Iterable[Any], *more: Iterable[Any]) -> list[
     Errors: ValueError, pickling errors.
     """
     if kind != "command":
-        return _with_their_code([functions.pack_call(None, *call) for call in functions.one_call_each(items, *more)])
+        return _with_their_code(functions.pack_calls(functions.one_call_each(items, *more)))
     if more:
         raise ValueError("a task that is added to a command has one argument, so give one iterable")
     return _encoded("items", items)
@@ -339,7 +339,7 @@ def function_job(
     # The function comes first: a map has the values of its start, whatever a generator of its items changes.
     reuse = values.get("reuse", False)
     pickled = b"" if by_reference else functions.dumps(function, reuse=reuse)
-    arguments = [functions.pack_call(None, args, kwargs, pickled, reuse=reuse) for args, kwargs in calls]
+    arguments = functions.pack_calls(calls, pickled, reuse=reuse)
     arguments = _for_each_host(arguments, values)
     values.update(count=len(arguments), open=is_open)
     if by_reference:
