@@ -12,8 +12,13 @@ from typing import Any
 
 import msgspec
 
+from depalma.model.submission.sources import MAX_SOURCES
+
 #: The most entries of lists and maps that are decoded in one step.
 MAX_ENTRIES = 300_000
+#: The `sources` of tasks may have so many besides: eight for each task of a map over a job. They are only numbers, and
+#: are decoded in a third of the time that a map of MAX_ENTRIES texts takes.
+_MAX_SOURCE_ENTRIES = 8 * MAX_SOURCES
 
 # By the first byte of a msgpack value: the bytes of a value of fixed size, and those of the length of any other.
 _FIXED = {0xCA: 4, 0xCB: 8} | {0xCC + n: 1 << n % 4 for n in range(8)} | {0xD4 + n: 1 + (1 << n) for n in range(5)}
@@ -24,17 +29,32 @@ _ARRAYS = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
 _MAPS = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})
 
 
-def has_too_many_entries(data: bytes, *, packed: bool) -> bool:
-    """Returns whether a body has more than MAX_ENTRIES. In JSON, each comma counts as one."""
+class _EncodedSources(msgspec.Struct, frozen=True):
+    sources: msgspec.Raw = msgspec.Raw()
+
+
+def has_too_many_entries(data: bytes, *, packed: bool, has_sources: bool = False) -> bool:
+    """Returns whether a body has more than MAX_ENTRIES. In JSON, each comma counts as one.
+
+    With `has_sources`, the body's field of that name has room of its own. Errors: those of decoding.
+    """
     if len(data) <= MAX_ENTRIES:
         return False
-    return (packed_entries(data) if packed else data.count(b",")) > MAX_ENTRIES
+
+    def entries(value: bytes, most: int) -> int:
+        return packed_entries(value, most) if packed else value.count(b",")
+
+    most = MAX_ENTRIES
+    if has_sources:
+        sources = (msgspec.msgpack.decode if packed else msgspec.json.decode)(data, type=_EncodedSources).sources
+        most += min(entries(bytes(sources), _MAX_SOURCE_ENTRIES), _MAX_SOURCE_ENTRIES)
+    return entries(data, most) > most
 
 
-def packed_entries(data: bytes) -> int:
-    """Returns the number of entries in all arrays and maps of a msgpack value. It stops above MAX_ENTRIES."""
+def packed_entries(data: bytes, most: int = MAX_ENTRIES) -> int:
+    """Returns the number of entries in all arrays and maps of a msgpack value. It stops above `most`."""
     entries, unread, place = 0, 1, 0
-    while unread and place < len(data) and entries <= MAX_ENTRIES:
+    while unread and place < len(data) and entries <= most:
         first = data[place]
         place, unread = place + 1, unread - 1
         if width := _LENGTH.get(first):

@@ -39,6 +39,7 @@ _MAX_LENGTH = 16_384
 _MAX_LENGTHS = {
     "argv": 131_072, "env": 131_072, "cursors": 131_072, "digests": 131_072, "without": 131_072,
     "reports": 131_072, "line": 131_072, "command_line": 1 << 20, "script_text": 1 << 20,
+    "sources": 131_072, "without_values": 131_072,
 }  # fmt: skip
 #: How msgspec refuses a text in a field that holds a duration or a size. The group is the path of the field.
 _TEXT_FOR_QUANTITY = re.compile(r"Expected `(?:int|float)[^`]*`, got `str` - at `\$\.([\w.]+_(?:s|bytes))`")
@@ -90,6 +91,7 @@ class BodyDecoder:
 
     def __init__[T](self, type_: type[T]) -> None:
         self._type = type_
+        self._has_sources = "sources" in getattr(type_, "__struct_fields__", ())
         self._json: msgspec.json.Decoder[Any] = msgspec.json.Decoder(type_)
         self._msgpack: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(type_)
 
@@ -104,10 +106,10 @@ class BodyDecoder:
         Errors: Problem bad_json, bad_field.
         """
         packed = _is_packed(request)
-        if has_too_many_entries(data, packed=packed):
-            detail = f"{field or 'body'}: more than {MAX_ENTRIES} entries given; no field allows so many"
-            raise Problem("bad_field", detail)
         with _refusing(data, packed, self._type, field):
+            if has_too_many_entries(data, packed=packed, has_sources=self._has_sources):
+                detail = f"{field or 'body'}: more than {MAX_ENTRIES} entries given; no field allows so many"
+                raise Problem("bad_field", detail)
             value = self._msgpack.decode(data) if packed else self._from_json(data)
         if len(data) > LARGE_BODY_BYTES:
             _check_lengths(value, "body")

@@ -17,6 +17,7 @@ from depalma.common.config import Settings
 from depalma.master.api.body_entries import MAX_ENTRIES, packed_entries
 from depalma.master.state.handlers.validation import MAX_INLINE_BYTES
 from depalma.model.jobs import MAX_GRAPH
+from depalma.model.submission.sources import MAX_SOURCES
 
 if TYPE_CHECKING:
     from conftest import Bench  # type: ignore[import-not-found]
@@ -111,6 +112,8 @@ async def test_too_many_entries_are_refused_by_name_before_they_are_decoded(benc
         ("/v1/graphs", {"jobs": [COMMAND | {"alternatives": many[:10_000]}] * 100}, "jobs.0: alternatives"),
         ("/v1/graphs", {"jobs": {"a": many}}, "jobs: expected `array`"),
         ("/v1/jobs", COMMAND | {"alternatives": many}, f"body: more than {MAX_ENTRIES}"),
+        ("/v1/jobs", COMMAND | {"sources": many * 2}, f"body: more than {MAX_ENTRIES}"),
+        ("/v1/jobs", COMMAND | {"sources": [], "alternatives": many}, f"body: more than {MAX_ENTRIES}"),
         ("/v1/jobs", {"argv": [[[[[[[[[[]]]]]]]]]] * 100_000}, ""),
         ("/v1/users/ann/tokens", {"name": many}, f"body: more than {MAX_ENTRIES}"),
     ):
@@ -131,6 +134,16 @@ async def test_a_graph_may_have_more_entries_than_one_job(bench: Bench, form: st
     jobs = [COMMAND | {"argv": ["x"] * 1000}] * (MAX_ENTRIES // 1000 + 1)
     created = await post_encoded(bench, "/v1/graphs", form, getattr(msgspec, form).encode({"jobs": jobs}), 201)
     assert len(created["ids"]) == len(jobs)
+
+
+@EACH_FORM
+@WITH_LARGE_BODIES
+async def test_a_body_has_room_for_as_many_sources_as_a_map_may_have(bench: Bench, form: str) -> None:
+    sources = [[task, 1, [[-1, 1, task]]] for task in range(MAX_SOURCES)]
+    problem = await post_encoded(
+        bench, "/v1/jobs", form, getattr(msgspec, form).encode(COMMAND | {"sources": sources}), 400
+    )
+    assert "only for functions" in problem["detail"]  # This refusal saves the time that adding them would take.
 
 
 def entries_of(value: object) -> int:
