@@ -129,9 +129,11 @@ def test_a_call_that_was_refused_fails_those_that_need_it(client: Client) -> Non
 
 def test_a_future_of_another_cluster_is_refused(cluster: LocalCluster, gate: Gate, fresh_cluster: Any) -> None:
     pending = gate.submit(abs, -1)
-    with fresh_cluster(masters=1, agents=0).client() as stranger, pytest.raises(ValueError, match="another cluster"):
-        stranger.submit(abs, pending)
     with cluster.client() as colleague:
+        with fresh_cluster(masters=1, agents=0).client() as stranger:
+            for foreign in (pending, colleague.job(colleague.map(abs, [1]).id)):
+                with pytest.raises(ValueError, match="another cluster"):
+                    stranger.submit(abs, foreign)
         future = colleague.submit(add, pending, 1)
         gate.open()
         assert future.result(WAIT_S) == 2
@@ -477,7 +479,12 @@ os.kill(os.getpid(), 9)
 
 
 def test_the_results_of_a_killed_program_can_be_read(
-    client: Client, cluster: LocalCluster, ctl: Ctl, environment: dict[str, str]
+    client: Client,
+    cluster: LocalCluster,
+    ctl: Ctl,
+    environment: dict[str, str],
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     killed = subprocess.run([sys.executable, "-c", _KILLED], env=environment, capture_output=True, check=False)
     assert killed.returncode == -signal.SIGKILL, killed.stderr
@@ -495,6 +502,10 @@ def test_the_results_of_a_killed_program_can_be_read(
     assert asyncio.run(asyncio.wait_for(read(), WAIT_S)) == ([0, 1, 2], 3)
     with pytest.raises(TimeoutError, match=rf"open to more until client.job\({job.id}\).close"):
         job.wait(0)
+    monkeypatch.setattr("depalma.client.jobs.calls.SLICE_S", 0)
+    with pytest.raises(TimeoutError):
+        job.wait(1)
+    assert capsys.readouterr().err.count(f"waiting for job {job.id}: its tasks have ended") == 1
     assert f"depalmactl close {job.id}" in ctl("wait", str(job.id), "--timeout", "0.2s", code=124).stderr
     job.close()
     assert job.wait(WAIT_S).state == "succeeded"

@@ -78,7 +78,8 @@ def test_forgotten_jobs_are_found_whoever_leads_and_whatever_becomes_of_a_file(
         assert listed(client, state="failed") == [bad.id]
         assert listed(client, tag="wide") == [many.id]
         assert client.job(bad.id).view().archived
-        assert len(many.tasks()) == 50
+        assert len(many.tasks()) == len(client.job(many.id)) == 50
+        assert "(any more)" in str(client.job(many.id)[-1].exception(60))
         assert "exit code 3" in " ".join(bad.explain())
         assert refused(lambda: many.logs(7)) == "output_gone"
 

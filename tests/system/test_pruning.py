@@ -74,6 +74,7 @@ def test_a_pruned_function_is_warned_and_does_not_end_the_results(client: Client
     first, second, third = job.results(120)
     assert (first, type(second), third) == (1, TaskPruned, 0)
     assert (tmp_path / "2").exists()
+    assert type(job[1].exception(60)) is TaskPruned
     with pytest.raises(TaskPruned, match="best third"):
         next(task for task in job.as_completed() if task.state == "pruned").result()
 

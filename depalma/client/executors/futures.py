@@ -34,7 +34,6 @@ from depalma.shipping.results import Data
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
 
-    from depalma.client.core import ClientCore
     from depalma.client.http.transport import Endpoints
 
     R = TypeVar("R", default=Any)  #: what a function returns
@@ -464,12 +463,18 @@ class JobTaskFuture(TaskFuture[R]):
 
     _is_large = False  #: its value has to be downloaded
 
-    def __init__(self, core: ClientCore, job: int, index: int, as_argument: Callable[[int], Nested]) -> None:
-        super().__init__(core.cancel_soon)
+    def __init__(
+        self,
+        core: ResultFetcher,
+        job: int,
+        index: int,
+        cancel_remotely: Callable[[int, int], None],
+        as_argument: Callable[[int], Nested],
+    ) -> None:
+        super().__init__(cancel_remotely)
         self._job, self.index = job, index
         self._core = core
         self._task_as_argument = as_argument
-        core.job_futures.add(self)
 
     def _take(self, result: TaskResult) -> None:
         """Completes the future with a result of its task, unless an earlier one has done so."""

@@ -71,7 +71,13 @@ class TaskSequence(JobHandleMethods, FutureArgument, Sequence[F]):
         """Returns the one future of a task."""
         future = results.futures.get(index)
         if future is None:
-            future = results.adopt(JobTaskFuture(self._core, self.id, index, self._task_as_argument))
+            made: JobTaskFuture = JobTaskFuture(
+                self._core, self.id, index, self._core.cancel_soon, self._task_as_argument
+            )
+            self._core.job_futures.add(made)
+            future = results.adopt(made)
+            if future is not made:
+                self._core.job_futures.discard(made)
             self._core.stream.follow_here(future.done)
         return future
 

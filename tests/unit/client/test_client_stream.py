@@ -162,7 +162,7 @@ def test_a_job_that_may_not_be_in_the_stream_opens_it_again(
     right = stream.prepare()
     stream.watch(8, record, right if session == "right" else session, master)
     record.wait(lambda: record.over, PATIENCE_S)
-    assert [opened["cursors"] for opened in feeds.opened] == [{}, {"8": 0}]
+    assert [opened.get("cursors", {}) for opened in feeds.opened] == [{}, {"8": 0}]
     assert feeds.opened[0]["session"] != feeds.opened[1]["session"]
 
 
@@ -186,7 +186,7 @@ def test_an_announced_job_of_which_nothing_comes_is_asked_for_by_name(
     stream, record = stream_of(play.master(feeds.script)), JobResults(8)
     stream.watch(8, record, stream.prepare(), "m1")
     record.wait(lambda: record.over, PATIENCE_S)
-    assert [opened["cursors"] for opened in feeds.opened] == [{}, {"8": 0}]
+    assert [opened.get("cursors", {}) for opened in feeds.opened] == [{}, {"8": 0}]
 
 
 def test_a_cluster_that_is_gone_for_good_is_told_to_those_who_wait(play: Any, stream_of: Any) -> None:
