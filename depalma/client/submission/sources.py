@@ -19,14 +19,18 @@ if TYPE_CHECKING:
 SentTogether = Mapping[Any, tuple[int, int]]
 
 
+def _packed(pickles: Iterable[bytes]) -> list[Packed]:
+    return [one for one in pickles if type(one) is Packed]  # `isinstance` is slow to say no, a million times.
+
+
 def futures_in(pickles: Iterable[bytes]) -> list[TaskFuture | TaskReference]:
     """Returns the futures that these pickles refer to in place of values, each once."""
-    return list(dict.fromkeys(future for one in pickles if isinstance(one, Packed) for future in one.futures))
+    return list(dict.fromkeys(future for one in _packed(pickles) for future in one.futures))
 
 
 def modules_in(pickles: Iterable[bytes]) -> frozenset[str]:
     """Returns the user's modules that these pickles refer to."""
-    return frozenset[str]().union(*(one.modules for one in pickles if isinstance(one, Packed)))
+    return frozenset[str]().union(*(one.modules for one in _packed(pickles)))
 
 
 def check_cluster(futures: Iterable[TaskFuture | TaskReference], endpoints: Endpoints) -> None:
