@@ -6,7 +6,9 @@
 from __future__ import annotations
 
 import operator
+import os
 import sys
+from contextlib import suppress
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any
@@ -62,14 +64,36 @@ class _NameForChildren(str):
     """
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Unpickles as the plain name `__main__`, after loading the task's script into the child process."""
-        pickles = script.pickles_for_children()
-        if not pickles:
-            return str, ("__main__",)
-        # The child needs the search path first, to find Depalma and the user's modules.
-        set_path = Applied(setattr, Applied(__import__, "sys"), "path", sys.path)
-        load_script = Applied(_load_in_child, loading.root_directory(), pickles, source_results.pickled_table)
-        return operator.getitem, ([set_path, load_script, "__main__"], -1)
+        """Unpickles as the plain name `__main__`, after giving the child the task's surroundings and script."""
+        steps = _surroundings_for_child()
+        if pickles := script.pickles_for_children():
+            # The child needs the search path first, to find Depalma and the user's modules.
+            steps.append(Applied(setattr, Applied(__import__, "sys"), "path", sys.path))
+            steps.append(Applied(_load_in_child, loading.root_directory(), pickles, source_results.pickled_table))
+        return operator.getitem, ([*steps, "__main__"], -1)
+
+
+def _surroundings_for_child() -> list[Applied]:
+    """Returns the steps that give a child of `forkserver` the variables, directory, stdout and stderr of this process.
+
+    It would have those of the call that started its server. Any other child inherits them, and needs no steps.
+    """
+    from multiprocessing import context, reduction
+
+    if getattr(context.get_spawning_popen(), "method", "") != "forkserver":
+        return []
+    variables = Applied(getattr, Applied(__import__, "os"), "environb")
+    steps = [
+        Applied(operator.methodcaller("clear"), variables),
+        Applied(operator.methodcaller("update", dict(os.environb)), variables),
+        Applied(os.chdir, os.getcwd()),  # `multiprocessing` does that only after the script is loaded.
+    ]
+    for number in (1, 2):
+        with suppress(OSError):  # The call has closed it.
+            os.fstat(number)
+            passed = Applied(operator.methodcaller("detach"), reduction.DupFd(number))
+            steps += [Applied(os.dup2, passed, number), Applied(os.close, passed)]
+    return steps
 
 
 def _load_in_child(root: str, pickles: dict[bytes, script.Role], results: bytes) -> None:

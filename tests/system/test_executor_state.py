@@ -518,3 +518,43 @@ def test_the_end_of_an_executor_with_other_options_leaves_the_workers_alone(clie
         client.job(other.job_id).wait(60)
         assert executor.submit(os.getpid).result(60) == pid
     assert not os.path.exists(f"/proc/{pid}")
+
+
+CHILDREN = """
+import multiprocessing, os, sys, depalma
+def renewed():
+    return os.getcwd(), {name: value for name, value in os.environ.items() if name.startswith("DEPALMA_")}
+def child(number, sender):
+    depalma.report(loss=number)
+    print("out", number)
+    print("err", number, file=sys.stderr)
+    sender.send(renewed())
+def call(number):
+    if number == 0:  # A fork server that starts now inherits these.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+        os.dup2(1, 2)
+    context = multiprocessing.get_context(method)
+    receiver, sender = context.Pipe()
+    process = context.Process(target=child, args=(number, sender))
+    process.start()
+    process.join()
+    assert process.exitcode == 0 and receiver.recv() == renewed()
+    return os.getpid()
+with depalma.Client() as client:
+    pids = set()
+    for method in ("fork", "spawn", "forkserver"):
+        for number, options in enumerate([{"checkpoint": "saved"}, {}, {"checkpoint": "other"}]):
+            job = client.map(call, [number], on_host=client.hosts()[0].name, **options)
+            pids.update(job.results())
+            assert client.compare(job)[0]["loss"] == number, method
+            if number:
+                assert (job.logs(), job.logs(0, "stderr")) == (f"out {number}\\n", f"err {number}\\n"), method
+    assert len(pids) == 1
+"""
+
+
+def test_a_child_has_what_is_renewed_for_the_call_that_starts_it(environment: dict[str, str]) -> None:
+    done = subprocess.run(
+        [sys.executable, "-c", CHILDREN], env=environment, capture_output=True, text=True, timeout=100
+    )
+    assert done.returncode == 0, done.stderr
