@@ -221,9 +221,6 @@ class FunctionOptions(JobOptions, total=False):
     """The directory in which tasks run. `"."` is the caller's. Default: a scratch directory."""
     echo: bool | None
     """Whether what tasks print is shown here. Default: the client's `echo` decides."""
-    keep_state: bool | str
-    """Whether a worker with GPUs stays when its map has ended, and for a holding time while other jobs wait. With a
-    name, only the jobs that give the same one share workers. Default: False."""
     preload: str | Sequence[str]
     """Modules that a worker imports before its first call. With `isolate`, no call then pays for their import.
     Default: none."""

@@ -1,10 +1,19 @@
-"""A map of a callable object with a `setup` method: each worker sets up one copy, and calls it for all its items."""
+"""Finds the object with a `setup` method in the function of a call, and names it by its contents (ADR 0087)."""
 
 from __future__ import annotations
 
+import hashlib
 import os
-from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+from depalma.client import functions
+from depalma.shipping import installed
+from depalma.shipping.large_data import Blob
+from depalma.shipping.pickling import as_packed
+from depalma.shipping.preparation import object_of
+
+if TYPE_CHECKING:
+    from depalma.shipping.set_up_objects import AfterSetup
 
 
 def private_workers() -> str:
@@ -12,32 +21,54 @@ def private_workers() -> str:
     return os.urandom(8).hex()
 
 
-def has_setup(function: Any) -> bool:
-    """Returns whether this is an object whose class has a method `setup` that needs no argument."""
-    if not callable(getattr(type(function), "setup", None)):
-        return False
-    import inspect  # It is slow to import, and few maps get here.
+def after_setup(function: Any, *, reuse: bool, is_map: bool = False) -> AfterSetup | None:
+    """Returns what to send for a function whose object a worker has to set up; None for any other function.
 
+    Errors: TypeError, those of pickling.
+    """
+    target, method = object_of(function)
+    if not callable(getattr(type(target), "setup", None)):
+        return None
+    is_mapped = is_map and target is function
+    if not _needs_setup(target, method, is_mapped=is_mapped):
+        return None
+    from depalma.shipping.set_up_objects import AfterSetup, attributes_of
+
+    attributes = sorted(attributes_of(target))
+    pickled = functions.dumps(target, reuse=reuse)
+    # With `reuse`, a pickle only numbers its futures, so the worker has to compare their values.
+    sources = as_packed(pickled).futures if reuse else ()
+    return AfterSetup(function, _digest(pickled), sources, attributes, is_mapped=is_mapped)
+
+
+def _needs_setup(target: Any, method: object, *, is_mapped: bool) -> bool:
+    """Returns whether the `setup` of an object is one that Depalma calls. `is_mapped`: it is the function of a map."""
+    import inspect  # It is slow to import, and few calls get here.
+
+    if not is_mapped and (method == target.setup or any(map(_declares_hook, type(target).__mro__))):
+        return False
     try:
-        inspect.signature(function.setup).bind()
+        inspect.signature(target.setup).bind()
     except (TypeError, ValueError):
         return False
-    if inspect.iscoroutinefunction(function.setup):
-        raise TypeError(f"{type(function).__name__}.setup must not be async: each call has an event loop of its own")
-    return True
+    if is_mapped and inspect.iscoroutinefunction(target.setup):
+        raise TypeError(f"{type(target).__name__}.setup must not be async: each call has an event loop of its own")
+    return not inspect.iscoroutinefunction(target.setup)
 
 
-def after_setup(function: Any) -> Callable[..., Any]:
-    """Returns a function that calls `function.setup()` the first time, and then the object."""
-    is_set_up = False
+def _declares_hook(cls: type) -> bool:
+    """Returns whether a class of an installed library has a `setup`, which that library then calls itself."""
+    if "setup" not in vars(cls) or cls.__module__ in ("__main__", "__mp_main__"):
+        return False
+    return not installed.may_be_own(cls.__module__)
 
-    def call(item: object) -> Any:
-        from depalma.shipping import preparation  # This closure is sent by value, and the worker has the module.
 
-        nonlocal is_set_up
-        if not is_set_up:
-            preparation.run(f"{type(function).__name__}.setup", function.setup)
-            is_set_up = True
-        return function(item)
-
-    return call
+def _digest(pickled: bytes) -> str:
+    """Returns a hash of a pickle's contents. Its bytes also depend on which of its parts were sent before."""
+    pieces, buffers = as_packed(pickled).parts or ([pickled], [])
+    hashed = hashlib.sha256()
+    for piece in pieces:
+        hashed.update(piece if isinstance(piece, bytes) else memoryview(piece.blob.data)[piece.begin : piece.end])
+    for buffer in buffers:
+        hashed.update(buffer.digest.encode() if isinstance(buffer, Blob) else buffer)
+    return hashed.hexdigest()[:32]

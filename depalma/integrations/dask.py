@@ -50,7 +50,6 @@ _IDLE_OPTIONS = {
     "stdout": "what workers print is in the logs of their jobs",
     "stderr": "what workers print is in the logs of their jobs",
     "share": "workers have no ports to forward",
-    "keep_state": "a worker holds its GPUs for as long as it runs",
     "isolate": "Dask runs its tasks in the threads of a worker",
 }
 #: Arguments of `Worker` by which it finds its cluster.

@@ -400,9 +400,10 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     #: None = no task has submitted the job
     parent: Annotated[Parent | None, Option(copied=False)] = None
     log_levels: dict[str, int] | None = None  #: of the caller's loggers, by their names; they hold in its functions
-    #: a worker with GPUs stays; with a name, only the jobs that give the same one share workers
+    #: its workers load something, so they get a holding time, and keep their GPUs after the job. Only jobs with the
+    #: same name share them: the Python client gives that of the object with `setup`.
     keep_state: bool | str = False
-    #: a name that only one executor or one map knows; its workers end with it
+    #: a name that only one executor or one copy of a job knows; its workers end with it
     private_workers: str = ""
     #: the caller's directory; tasks that are to run there fail on a host that does not share it
     submit_directory: SubmitDirectory | None = None

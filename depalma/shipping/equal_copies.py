@@ -1,4 +1,4 @@
-"""In a worker: tells whether two copies of one of the caller's values are still alike, for `script.py`."""
+"""In a worker: tells whether two copies of one of the caller's values are still alike."""
 
 from __future__ import annotations
 
@@ -13,12 +13,13 @@ import cloudpickle
 def are_equal(one: object, other: object) -> bool:
     """Returns whether two values have the same pickle; False if either has none."""
     try:
-        return _digest(one) == _digest(other)
+        return digest(one) == digest(other)
     except Exception:
         return False
 
 
-def _digest(value: object) -> bytes:
+def digest(value: object) -> bytes:
+    """Returns a hash of a value's pickle, which is valid in this process. Errors: whatever pickling raises."""
     hashed = hashlib.sha256()
     _Pickler(SimpleNamespace(write=lambda data: hashed.update(pickle.PickleBuffer(data).raw())), 5).dump(value)
     return hashed.digest()

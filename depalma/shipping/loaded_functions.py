@@ -38,7 +38,8 @@ def function_of(source: bytes | str, job: object) -> Function:
     return known[0]
 
 
-def forget_all() -> None:
-    """Drops the functions, and with them what they hold."""
-    _small.clear()
-    _large.clear()
+def forget(is_dropped: Callable[[Function], bool] = lambda _: True) -> None:
+    """Drops some functions or all, and with them what they hold."""
+    for kept in (_small, _large):
+        for key in [key for key, (function, _) in kept.items() if is_dropped(function)]:
+            del kept[key]

@@ -5,16 +5,39 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any
+from functools import partial
+from types import MethodType
+from typing import Any, Literal, NamedTuple
 
 from depalma.shipping import coroutines
 from depalma.shipping.exception_parts import message_of, name_of
 
+
+class SetUpObject(NamedTuple):
+    """An object whose `setup` has run in this worker."""
+
+    key: object
+    value: object
+    #: whether `setup` has added an attribute, has only changed those that were there, or has left the object as it was
+    effect: Literal["added", "changed", "none"]
+
+
 #: Set by the worker, which has to know when a preparation of this name begins, and how it ends.
 watch: Callable[[str], AbstractContextManager[object]] = nullcontext
+#: Set by the worker. It frees `set_up` and its files, before another object is set up.
+release: Callable[[], object] = lambda: None  # noqa: E731
+#: There is only one at a time, since two may not fit, or may assign the same globals or files.
+set_up: SetUpObject | None = None
 #: A worker serves one executor, so it has at most one initializer.
 is_initialized = False
 _directory = ""  #: where the initializer has gone
+
+
+def object_of(function: object) -> tuple[object, MethodType | None]:
+    """Returns the object that a function is or belongs to, also within a `partial`, and the method if it is one."""
+    while type(function) is partial:
+        function = function.func
+    return (function.__self__, function) if type(function) is MethodType else (function, None)
 
 
 def initialize(initializer: Callable[..., object], arguments: Iterable[Any]) -> None:

@@ -30,7 +30,7 @@ _MOST_CHARACTERS = 131_072
 _RETIRED = {
     _MAIL_TYPE: "give the option mail_type (--mail-type)",
     _MAIL_USER: "give the option mail_user (--mail-user)",
-    _KEEP_STATE: "give the option keep_state, as true or as a name",
+    _KEEP_STATE: "send an object with a setup method, or over HTTP the field keep_state",
     _LOG_LEVELS: "set the levels of your loggers, or over HTTP the field log_levels",
 }
 #: Only Depalma has set these. A job names them if a task submits it with all its own variables.

@@ -77,7 +77,7 @@ def test_in_a_kept_worker(client, card, card_user):
 
         return os.getpid(), ctypes.CDLL("libcuda.so.1").cuInit(0), subprocess.check_output([card_user], text=True)
 
-    with client.executor(gpus=1, keep_state=True) as executor:
+    with client.executor(gpus=1, initializer=int) as executor:
         first, second = (executor.submit(look).result(60) for _ in range(2))
     assert first == second
     assert first[1:] == (0, f"{card.uuid}\n")

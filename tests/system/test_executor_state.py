@@ -18,7 +18,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from depalma import Client, DepalmaError, JobFailed
+from depalma import Client, DepalmaError, JobFailed, LocalCluster
 from tests.support.seeds import SEED
 from tests.system.one_master import small_cluster  # noqa: F401
 
@@ -285,7 +285,7 @@ def test_an_output_is_open_if_a_child_can_write_to_it_but_not_if_it_is_read(clie
     assert client.map(start, [0], outputs=["rows.txt"]).wait(60).tasks()[0].error_code == "bad_outputs"
 
 
-def test_the_workers_of_a_map_exit_in_order(client: Client, tmp_path: Path, wait_until: Any) -> None:
+def test_the_workers_of_a_map_exit_in_order(cluster: LocalCluster, tmp_path: Path) -> None:
     class Writer:
         def setup(self) -> None:
             self.file = open(tmp_path / f"shard.{os.getpid()}", "w")  # noqa: SIM115
@@ -293,8 +293,9 @@ def test_the_workers_of_a_map_exit_in_order(client: Client, tmp_path: Path, wait
         def __call__(self, item: int) -> None:
             print(item, file=self.file)
 
-    client.map(Writer(), range(20))
-    wait_until(lambda: sum(len(path.read_text().split()) for path in tmp_path.glob("shard.*")), lambda n: n == 20)
+    with cluster.client() as client:
+        client.map(Writer(), range(20)).wait(60)
+    assert sum(len(path.read_text().split()) for path in tmp_path.glob("shard.*")) == 20
 
 
 def test_the_programs_of_a_worker_may_finish_after_its_exit(client: Client, tmp_path: Path, caplog) -> None:

@@ -111,7 +111,7 @@ def test_use_is_attributed_across_restarts_and_only_the_greedy_task_is_ended(clu
 
 
 def test_a_kept_worker_is_shown_as_the_holder_and_kept_to_its_part(client, nvml, wait_until):
-    with client.executor(gpu_memory="12G", keep_state=True) as executor:
+    with client.executor(gpu_memory="12G", initializer=int) as executor:
         worker = executor.submit(os.getpid).result(60)
         assert [(holder.task, holder.share) for holder in client.gpus(model="4090")[0].holders] == [("", 0.5)]
         nvml.use(worker, "GPU-small", 13, 0)

@@ -128,7 +128,7 @@ def test_state_and_memory_limit_last_from_job_to_job(client):
         return len(hoard)
 
     def run(megabytes: int) -> int:
-        return next(iter(client.map(grow, [megabytes], keep_state=True, memory="200M").results()))
+        return next(iter(client.map(grow, [megabytes], memory="200M").results()))
 
     assert [run(1), run(120)] == [1, 2]
     assert taken(client)["memory_bytes"] == 200 << 20
@@ -149,7 +149,7 @@ def test_the_manual_prints_what_it_says(environment, tmp_path):
 def test_a_sandboxed_worker_is_replaced_after_a_time_limit(cluster, client):
     with (
         Client(cluster.masters, token=client.add_user("eve").token) as eve,
-        eve.executor(gpus=2, memory="200M", keep_state=True) as executor,
+        eve.executor(gpus=2, memory="200M", initializer=int) as executor,
     ):
         first = executor.submit(os.getpid).result()
         assert executor.submit(os.getpid).result() == first

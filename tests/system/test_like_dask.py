@@ -342,7 +342,7 @@ for option in ("nthraeds", "name"):
         assert option in str(error)
     else:
         print(option)
-idle = {"outputs": ["x"], "max_running": 1, "share": ["all"], "keep_state": True, "isolate": True}
+idle = {"outputs": ["x"], "max_running": 1, "share": ["all"], "isolate": True}
 idle |= {"stdout": "out", "stderr": "err"}
 assert idle.keys() == dask._IDLE_OPTIONS.keys()
 for option, value in idle.items():

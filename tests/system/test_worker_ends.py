@@ -33,7 +33,7 @@ def test_a_drain_lets_a_worker_exit_in_order(client, tmp_path, wait_until, caplo
 
 
 @pytest.mark.long
-def test_the_worker_of_a_map_may_save_for_longer_than_its_grace_time(client, tmp_path, wait_until):
+def test_the_worker_of_a_copy_may_save_for_longer_than_its_grace_time(client, tmp_path, wait_until):
     def save_slowly():
         threading.main_thread().join()
         time.sleep(11)
@@ -46,7 +46,7 @@ def test_the_worker_of_a_map_may_save_for_longer_than_its_grace_time(client, tmp
         def __call__(self, item):
             return item
 
-    client.map(Model(), [1], grace_s=0.5)
+    client.submit_like(client.map(Model(), [1], grace_s=0.5, hold=True))
     wait_until((tmp_path / "saved").exists, bool)
 
 
@@ -195,7 +195,7 @@ def test_a_program_hears_of_a_worker_whose_first_call_it_has_cancelled(environme
     assert "may not have run their exit handlers" in stderr_of(lines, environment, tmp_path, 1)
 
 
-def test_a_map_tells_of_its_workers_without_waiting_for_the_end_of_the_program(client, wait_until, caplog):
+def test_a_copy_tells_of_its_workers_without_waiting_for_the_end_of_the_program(client, wait_until, caplog):
     class Model:
         def setup(self):
             atexit.register(os._exit, 3)
@@ -203,7 +203,7 @@ def test_a_map_tells_of_its_workers_without_waiting_for_the_end_of_the_program(c
         def __call__(self, item):
             return item
 
-    client.map(Model(), [1])
+    client.submit_like(client.map(Model(), [1], hold=True))
     wait_until(lambda: "exit code 3" in caplog.text)
 
 
@@ -222,7 +222,7 @@ def test_a_job_that_is_retried_at_once_is_judged_only_at_its_new_end(cluster, tm
             assert (tmp_path / "exiting").exists()
 
     with cluster.client() as client:
-        job = client.map(Model(), [1], grace_s=60)
+        job = client.submit_like(client.map(Model(), [1], grace_s=60, hold=True))
         wait_until((tmp_path / "exiting").exists)
         job.retry()
         (tmp_path / "retried").touch()
@@ -240,7 +240,7 @@ def test_a_copy_is_not_blamed_for_the_workers_of_its_original(cluster, tmp_path,
                 os._exit(3)
 
     with cluster.client() as client:
-        original = client.map(Model(), [1]).wait(60)
+        original = client.submit_like(client.map(Model(), [1], hold=True)).wait(60)
         (tmp_path / "mended").touch()
         copy = client.submit_like(original.id).wait(60)
     assert f"workers of job {original.id} " in caplog.text
@@ -296,7 +296,7 @@ def test_an_agent_that_is_stopped_lets_idle_workers_exit_and_logs_the_late(clust
         executor.shutdown()
 
 
-def test_an_exit_handler_does_not_run_among_the_outputs_of_the_last_call(client, tmp_path, wait_until):
+def test_an_exit_handler_does_not_run_among_the_outputs_of_the_last_call(cluster, tmp_path):
     report = tmp_path / "directory"
 
     class Model:
@@ -308,5 +308,6 @@ def test_an_exit_handler_does_not_run_among_the_outputs_of_the_last_call(client,
                 file.write("whole")
             return os.getcwd()
 
-    (scratch,) = client.map(Model(), [0], outputs=["result"]).results()
-    assert wait_until(lambda: report.exists() and report.read_text()) == scratch
+    with cluster.client() as client:
+        (scratch,) = client.map(Model(), [0], outputs=["result"]).results()
+    assert report.read_text() == scratch

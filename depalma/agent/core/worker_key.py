@@ -48,7 +48,7 @@ class WorkerKey(NamedTuple):
     kept: AttemptRef | None = None  #: the name of a kept worker (state/kept_workers.py), which has its own limits
     image: WorkerImage | None = None
     owner: str = ""  #: the `worker_owner` of its jobs
-    state_name: str = ""  #: their `keep_state`, if that is a name
+    state_name: str = ""  #: their `keep_state`, if that is a name, as of an object with `setup`
     cwd: str = ""
     limits: TaskLimits = NOTHING  #: of the worker, or of each task if it is isolated
     preload: tuple[str, ...] = ()

@@ -13,7 +13,7 @@ from io import BufferedRandom, BufferedWriter, FileIO, IOBase, TextIOWrapper
 from os import PathLike
 from types import BuiltinFunctionType, FunctionType, ModuleType
 
-from depalma.shipping import loaded_functions, script, script_classes
+from depalma.shipping import loaded_functions, preparation, script, script_classes
 
 #: What all files inherit from. A check against `IOBase` itself, an abstract class, is too slow for a large heap.
 _FILE_TYPES = IOBase.__bases__
@@ -23,7 +23,8 @@ _DEFINITIONS_AND_CONSTANTS = (ModuleType, FunctionType, BuiltinFunctionType, typ
 def drop_kept_state() -> None:
     """Frees the loaded functions and the script's globals and classes, without losing what they have written."""
     files = _all_files()
-    loaded_functions.forget_all()
+    loaded_functions.forget()
+    preparation.set_up = None
     script_classes.latest.clear()
     gc.collect()
     for namespace in script.namespaces():  # What a `__del__` may well use goes last.
@@ -33,6 +34,14 @@ def drop_kept_state() -> None:
     gc.collect()
     for namespace in script.namespaces():
         namespace.clear()
+    gc.collect()
+    _release(files)
+
+
+def drop_set_up_object() -> None:
+    """Frees the object whose `setup` has run, without losing what it has written."""
+    files = _all_files()
+    preparation.set_up = None
     gc.collect()
     _release(files)
 

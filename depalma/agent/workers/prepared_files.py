@@ -19,15 +19,25 @@ _COMPANIONS = ("-wal", "-shm")
 
 
 class PreparedFiles:
-    """The prepared files below one directory. Make it before the initializer runs. Errors: OSError."""
+    """The prepared files below one directory. Make it before the preparation runs. Errors: OSError.
 
-    def __init__(self, top: str) -> None:
+    Those of a `setup` include the `earlier` ones of the worker's initializer.
+    """
+
+    def __init__(self, top: str, earlier: PreparedFiles | None) -> None:
         self._top = top
+        self._earlier = earlier
         self._before = self._versions()
+        self._created: list[str] = []
         self.files: set[str] = set()
         self._directories: set[str] = set()  #: the new ones, and those that lead to something new
         self._output_directories: list[str] = []  #: these leave with each call, and are made anew
         self._unshared: list[str] = []
+        if earlier is not None:
+            self.files |= earlier.files
+            self._directories |= earlier._directories
+            self._output_directories += earlier._output_directories
+            self._unshared, earlier._unshared = earlier._unshared, []
 
     def __bool__(self) -> bool:
         return bool(self._directories)
@@ -41,6 +51,8 @@ class PreparedFiles:
             if not is_new or (checkpoint and PurePath(self._top, name).is_relative_to(checkpoint)):
                 continue
             path = PurePath(name)
+            if name not in self._before:
+                self._created.append(name)
             self._directories.update(str(above) for above in path.parents if not _is_output(above, outputs))
             if _is_output(path, outputs):
                 self._output_directories += [name] if version is None else []
@@ -50,6 +62,17 @@ class PreparedFiles:
                 self.files.update([name, *(name + suffix for suffix in _COMPANIONS)])
                 self._unshared.append(name)
         self._before.clear()
+
+    def discard(self) -> PreparedFiles | None:
+        """Deletes what this preparation has created, and returns the record of the one before it."""
+        for name in sorted(self._created, reverse=True):  # A directory comes after its entries.
+            path = f"{self._top}/{name}"
+            with suppress(OSError):  # It has left with a call, or the running call has inputs in it.
+                if name in self.files:
+                    os.unlink(path)
+                else:
+                    os.rmdir(path)
+        return self._earlier
 
     def share_with_first_call(self, target: str) -> bool:
         """Hard-links the prepared files into `target`, so that the user sees them among the first call's files.

@@ -40,7 +40,7 @@ from depalma.agent.monitor import attempt_packages, scratch_links, stray_files
 from depalma.agent.workers import argument_files, child_process, outcomes, worker_job
 from depalma.agent.workers.argument_files import read_item, read_whole
 from depalma.agent.workers.environment import Environment
-from depalma.agent.workers.kept_objects import drop_kept_state
+from depalma.agent.workers.kept_objects import drop_kept_state, drop_set_up_object
 from depalma.agent.workers.messages import MESSAGE_BYTES, Outcome, WorkerTask
 from depalma.agent.workers.output_pipes import WorkerOutput, prepare_streams
 from depalma.agent.workers.project_copy import SOURCE_TREE, ProjectCopy
@@ -122,6 +122,7 @@ class Worker:
         self._real_scratch = os.path.realpath(self.scratch)
         self._start_variables = dict(os.environ)
         self._environment = Environment()
+        preparation.release = self._release_object
         child_process.become_child()
 
     def serve(self) -> None:
@@ -341,8 +342,8 @@ class Worker:
         from depalma.agent.workers.prepared_files import PreparedFiles
 
         ref, job = (task.job, task.task, task.attempt), self.jobs[task.job_key]
-        in_scratch = PreparedFiles(self.scratch)
-        in_project = PreparedFiles(self._project.top) if self._project else None
+        in_scratch = PreparedFiles(self.scratch, self._prepared)
+        in_project = PreparedFiles(self._project.top, self._prepared_in_project) if self._project else None
         self._is_half_prepared = True
         self._say("preparing", ref, name)
         try:
@@ -356,6 +357,14 @@ class Worker:
             in_project.note(job.outputs)
             self._project.spared = in_project.files
         self._prepared, self._prepared_in_project, self._is_half_prepared = in_scratch, in_project, False
+
+    def _release_object(self) -> None:
+        """Frees the object that was set up last, and deletes the files of its `setup`."""
+        drop_set_up_object()
+        if self._prepared is not None:
+            self._prepared = self._prepared.discard()
+        if self._prepared_in_project is not None:
+            self._prepared_in_project = self._prepared_in_project.discard()
 
     def _enter(self, job: WorkerJob) -> None:
         """Sets up what the tasks of a job share. Errors: OSError, ValueError."""

@@ -35,7 +35,7 @@ def hosts_with_workers(job: Job) -> set[str]:
     A call on any other host would start one more worker, whose state begins anew. Workers that hold GPUs or memory are
     left out: the state knows each of them, and `scheduler/kept_workers.py` gives them their calls.
     """
-    if not job.spec.max_running or job.request.pool or not (job.spec.private_workers and keeps_state(job.spec)):
+    if not job.spec.max_running or job.request.pool or not keeps_state(job.spec):
         return set()
     recent = job.done.outcomes_in(max(0, job.done.rows - _RECENT_CALLS), job.done.rows)
     return {outcome.host for outcome in recent if outcome.host}

@@ -11,7 +11,7 @@ _LEAST_EXIT_S = 10.0
 
 
 def worker_owner(spec: JobSpec, job: int) -> str:
-    """Returns the name of the executor, map or client whose workers run a function job. No other may use them."""
+    """Returns the name of the executor, client or job whose workers run a function job. No other may use them."""
     return spec.private_workers or spec.client or f"job {job}"
 
 

@@ -857,6 +857,21 @@ def coroutine_function(_here):
     return once(answer)
 
 
+class Loaded:
+    weight = None
+
+    def setup(self):
+        self.weight = 8
+
+    def read(self):
+        return self.weight
+
+
+@program
+def object_with_setup(_here):
+    return once(Loaded().read)
+
+
 # ---------------------------------------------------------------- joblib
 
 
