@@ -12,7 +12,10 @@ from tests.compat.comparison import Facts, Surface, broken
 from tests.compat.surface import SURFACES, surface
 
 #: What this release removes on purpose, as patterns of `section: place`. The changelog names each with its successor.
-REMOVED = (r"http: GET /v1/tasks/\{\w*\}/files answer\.warning",)
+REMOVED = (
+    r"http: GET /v1/tasks/\{\w*\}/files answer\.warning",
+    r"python: \S*\(keep_state\)",
+)
 #: What may now be an object where it was `true`, and so is still true to a program. The changelog names these too.
 WIDENED = (r"http: POST /v1/schedules answer\.spec\.script", r"python: depalma\.model\.JobSpec\.script")
 

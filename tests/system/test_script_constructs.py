@@ -65,8 +65,7 @@ def test_each_submit_has_the_values_of_its_moment(run: Run) -> None:
 
         factor, seen = 0, []
         stored = client.put(Scale())
-        keeping = client.executor(keep_state="yes")
-        for one in (client, executor, keeping, client.executor(initializer=int)):
+        for one in (client, executor, client.executor(initializer=int)):
             found = []
             for factor in (1, 2, 1):
                 Scale.offset, seen[:] = 100 * factor, range(factor)
@@ -75,7 +74,7 @@ def test_each_submit_has_the_values_of_its_moment(run: Run) -> None:
                 assert one.submit(lambda: (stored, Scale().of(10))[1]).result() == Scale().of(10)
             print(found)
     """)
-    assert printed == "[111, 111, 222, 222, 111, 111]\n" * 4
+    assert printed == "[111, 111, 222, 222, 111, 111]\n" * 3
 
 
 def test_a_map_has_the_values_of_its_start(run: Run) -> None:

@@ -320,7 +320,7 @@ class Executor(StandardExecutor):
         spec = replace(
             prepared.spec,
             private_workers=self._workers_name if self._has_own_workers or has_initializer else "",
-            keep_state=prepared.spec.keep_state or has_initializer,
+            keep_state=bool(prepared.spec.keep_state) or has_initializer,  # All its objects share its workers.
             calls_per_worker=self._calls_per_worker,
         )
         return replace(prepared, spec=spec)
@@ -332,6 +332,7 @@ class Executor(StandardExecutor):
         says that user code runs before the last of the calls is pickled, so a callable object is pickled at once.
         """
         job = self._prepare(fn)
+        fn = setup_method.after_setup(fn, reuse=job.spec.reuse) or fn
         if self._initializer is not None:
             may_be_of_job = isinstance(fn, types.FunctionType) and bool(job.function)
             fn = self._initializer.before(fn)

@@ -1,7 +1,7 @@
 """Waits for the exit of a program's workers, and tells of those that fail in it.
 
 A worker may write its files only as it exits. An executor's `shutdown` waits for its own, and a thread for those of a
-map with `setup` that has ended. All are awaited when their client is closed, their local cluster stops or the program
+copied job that has ended. All are awaited when their client is closed, their local cluster stops or the program
 ends. The lists for that belong to the process and refer to no client, since a dropped one must still be collected.
 
 An exit that had to be cut short is an error. A worker that was lost with its host is only warned of, because its calls
@@ -78,7 +78,7 @@ class PrivateWorkers:
             self._results_changed.notify_all()
 
     def note_last_result(self, *, is_job_over: bool) -> None:
-        """Notes that no more results will come. A map's hosts are asked at once, since they may be off later."""
+        """Notes that no more results will come. A copy's hosts are asked at once, since they may be off later."""
         with self._results_changed:
             self._is_job_over, self._is_watched = is_job_over, False
             self._results_changed.notify_all()
@@ -159,8 +159,13 @@ class PrivateWorkers:
 class ClientWorkers(PrivateWorkers):
     """The workers that the maps and single calls of a client share. Hosts end only those that are idle."""
 
+    def __init__(self, connections: ConnectionPool, job: int, name: str, grace_s: float) -> None:
+        super().__init__(connections, job, name, grace_s, 0)
+        self.recent_jobs: deque[int] = deque(maxlen=_REMEMBERED_JOBS)
+
     def add_job(self, job: int, grace_s: float) -> None:
         """Notes a further job. The request names the newest of those with the longest grace time, and waits so long."""
+        self.recent_jobs.append(job)
         if grace_s + END_SPARE_S >= self.wait_s:
             self.job, self.wait_s = job, grace_s + END_SPARE_S
 
@@ -186,7 +191,7 @@ def remember(connections: ConnectionPool, job: int, spec: JobSpec) -> PrivateWor
     key = spec.client, spec.user
     shared = _of_clients.get(key)
     if shared is None or shared.is_settled:
-        shared = _of_clients[key] = ClientWorkers(connections, job, spec.client, spec.grace_s, 0)
+        shared = _of_clients[key] = ClientWorkers(connections, job, spec.client, spec.grace_s)
         for old in list(_of_clients)[:-_REMEMBERED_JOBS]:
             _of_clients.pop(old, None)
     shared.add_job(job, spec.grace_s)
@@ -194,9 +199,11 @@ def remember(connections: ConnectionPool, job: int, spec: JobSpec) -> PrivateWor
 
 
 def remember_rerun(connections: ConnectionPool, job: FunctionJobJson) -> PrivateWorkers | None:
-    """Notes a job that was just retried or copied, if it has private workers."""
+    """Notes a job that was just retried or copied, if it has private workers or those of a client of this program."""
     if not job["has_private_workers"]:
-        return None
+        masters = set(connections.endpoints.urls)
+        known = (each for each in _of_clients.copy().values() if job["id"] in each.recent_jobs)
+        return next((each for each in known if masters.intersection(each.connections.endpoints.urls)), None)
     workers = PrivateWorkers(connections, job["id"], f"job {job['id']}", job["grace_s"], job["task_count"])
     for earlier in _remembered.copy():
         if earlier.connections is connections and earlier.job == workers.job and not earlier.is_settled:

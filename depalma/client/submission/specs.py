@@ -81,13 +81,7 @@ def function_fields(options: Mapping[str, Any], also: Iterable[str] = ()) -> dic
         if name in own and not isinstance(own[name], bool | None):
             raise bad_option(name, own[name], "True, False or None" if name == "echo" else "True or False")
     own.pop("echo", None)  # It concerns only this client.
-    keep_state = own.pop("keep_state", None)
-    if not isinstance(keep_state, bool | str | None):
-        raise bad_option("keep_state", keep_state, "True, False or a name")
     values = fields(of_any_job, (*_OF_FUNCTIONS, *also), **own)
-    if keep_state:
-        _sendable("keep_state", keep_state)
-        values["keep_state"] = keep_state
     if levels := log_levels.of_caller():
         values["log_levels"] = levels
     if seed := _own_hash_seed():
@@ -317,8 +311,8 @@ def function_job(
     """Returns a function job with one task per call.
 
     With `by_reference`, workers look the function up by name instead of getting its pickle. `is_open` makes the job of
-    an executor, to which tasks are added. With `is_map`, an object that has a `setup` method is set up once in each
-    worker. Errors: ValueError, pickling errors.
+    an executor, to which tasks are added. An object that has a `setup` method gets workers of its own, which set it
+    up once. Errors: ValueError, pickling errors.
     """
     if options.get("stdin") is not None:
         raise ValueError("stdin: given for a function; allowed: for commands")
@@ -330,12 +324,10 @@ def function_job(
     for_executor = is_open
     is_open = values.pop("open", False) or for_executor
     by_reference = by_reference or isinstance(function, str)
-    if is_map and not by_reference and setup_method.has_setup(function):
-        function = setup_method.after_setup(function)
-        values["private_workers"] = setup_method.private_workers()
-        values.setdefault("keep_state", True)
-    # The function comes first: a map has the values of its start, whatever a generator of its items changes.
     reuse = values.get("reuse", False)
+    if not by_reference and (after_setup := setup_method.after_setup(function, reuse=reuse, is_map=is_map)):
+        function, values["keep_state"] = after_setup, after_setup.name
+    # The function comes first: a map has the values of its start, whatever a generator of its items changes.
     pickled = b"" if by_reference else functions.dumps(function, reuse=reuse)
     arguments = [functions.pack_call(None, args, kwargs, pickled, reuse=reuse) for args, kwargs in calls]
     arguments = _for_each_host(arguments, values)
