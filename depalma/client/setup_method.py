@@ -32,13 +32,16 @@ def after_setup(function: Any, *, reuse: bool, is_map: bool = False) -> AfterSet
     is_mapped = is_map and target is function
     if not _needs_setup(target, method, is_mapped=is_mapped):
         return None
+    from depalma.model.data.fingerprints import fingerprint_in
     from depalma.shipping.set_up_objects import AfterSetup, attributes_of
 
     attributes = sorted(attributes_of(target))
     pickled = functions.dumps(target, reuse=reuse)
     # With `reuse`, a pickle only numbers its futures, so the worker has to compare their values.
     sources = as_packed(pickled).futures if reuse else ()
-    return AfterSetup(function, _digest(pickled), sources, attributes, is_mapped=is_mapped)
+    # The name becomes part of the call, so with `reuse` it has to be the same in the next run.
+    name = (fingerprint_in(pickled) or _digest(pickled)).hex()[:32]
+    return AfterSetup(function, name, sources, attributes, is_mapped=is_mapped)
 
 
 def _needs_setup(target: Any, method: object, *, is_mapped: bool) -> bool:
@@ -63,7 +66,7 @@ def _declares_hook(cls: type) -> bool:
     return not installed.may_be_own(cls.__module__)
 
 
-def _digest(pickled: bytes) -> str:
+def _digest(pickled: bytes) -> bytes:
     """Returns a hash of a pickle's contents. Its bytes also depend on which of its parts were sent before."""
     pieces, buffers = as_packed(pickled).parts or ([pickled], [])
     hashed = hashlib.sha256()
@@ -71,4 +74,4 @@ def _digest(pickled: bytes) -> str:
         hashed.update(piece if isinstance(piece, bytes) else memoryview(piece.blob.data)[piece.begin : piece.end])
     for buffer in buffers:
         hashed.update(buffer.digest.encode() if isinstance(buffer, Blob) else buffer)
-    return hashed.hexdigest()[:32]
+    return hashed.digest()

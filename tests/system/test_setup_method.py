@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import socketserver
+import subprocess
+import sys
 import threading
 import weakref
 from collections.abc import Callable, Iterator
@@ -243,3 +245,14 @@ def test_an_attribute_that_stays_at_home_is_made_again_but_hides_no_undone_chang
     model.place = 5
     with pytest.raises(RuntimeError, match="added no attribute"):
         client.submit(model.run).result(60)
+
+
+def test_the_name_of_an_object_is_no_obstacle_to_reuse_in_the_next_run() -> None:
+    program = f"""{MODEL}
+from depalma.client.submission.specs import function_job
+from depalma.model.data.fingerprints import fingerprint_in
+print(fingerprint_in(function_job(Model(2, set("abcdef")).times, [], options={{"reuse": True}}).function).hex())
+"""
+    runs = [os.environ | {"PYTHONHASHSEED": seed} for seed in "12"]
+    first, second = (subprocess.check_output([sys.executable, "-c", program], env=run, timeout=100) for run in runs)
+    assert first == second != b"\n"
