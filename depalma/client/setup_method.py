@@ -40,7 +40,7 @@ def after_setup(function: Any, *, reuse: bool, is_map: bool = False) -> AfterSet
     # With `reuse`, a pickle only numbers its futures, so the worker has to compare their values.
     sources = as_packed(pickled).futures if reuse else ()
     # The name becomes part of the call, so with `reuse` it has to be the same in the next run.
-    name = (fingerprint_in(pickled) or _digest(pickled)).hex()[:32]
+    name = (fingerprint_in(pickled) or _digest(pickled)).hex()
     return AfterSetup(function, name, sources, attributes, is_mapped=is_mapped)
 
 
