@@ -55,8 +55,9 @@ def pack_call(
 
     `pickled_function` is given if the function was pickled on its own: it may want more of the arguments' classes.
     """
-    # A lone scalar has only one pickle, and so needs no fingerprint.
-    may_be_plain = function is None and not keywords and (not reuse or len(arguments) == 1)
+    # A lone scalar has only one pickle, and so needs no fingerprint. But a call carries its function's future keys.
+    is_repeatable = not reuse or (len(arguments) == 1 and not getattr(pickled_function, "future_keys", None))
+    may_be_plain = function is None and not keywords and is_repeatable
     if may_be_plain and _SCALARS.issuperset(map(type, arguments)):
         data = pickle.dumps((None, arguments, keywords), PROTOCOL)
         if len(data) < REPEATED_BYTES:
