@@ -91,9 +91,9 @@ def _bound_to(target: Any, function: Callable[..., Any]) -> Callable[..., Any]:
 
 def _digest(value: object) -> object:
     """Returns what is equal for equal values. One that cannot be pickled is equal to no other."""
-    from depalma.shipping.equal_copies import digest  # It imports cloudpickle, which the caller may not need.
-
     try:
+        from depalma.shipping.equal_copies import digest  # It needs cloudpickle, which a worker's Python may lack.
+
         return digest(value)
     except Exception:  # Pickling runs user code.
         return object()
