@@ -71,6 +71,7 @@ nav:
       - python/futures.md
       - python/code-and-data.md
       - python/workers.md
+      - python/debugging.md
       - python/models.md
       - python/libraries.md
   - Coming from others:

@@ -17,7 +17,6 @@ Stored jobs and results depend on the name of this module, on `choose`, and on t
 from __future__ import annotations
 
 import copyreg
-import linecache
 import marshal
 import os
 import pickle
@@ -81,7 +80,6 @@ _CHOOSE = if_loaded(choose)
 _unfilled = weakref.WeakValueDictionary[int, object]()
 #: In a worker, by the id of a class: the names of the attributes with which the caller has last sent it.
 _sent_attributes: dict[str, set[str]] = {}
-_sources: dict[str, list[str]] = {}  #: in a worker, by file name; `...` stands for a line that was not sent
 #: cloudpickle gives these to the globals of each function.
 _MODULE_ATTRIBUTES = ("__name__", "__package__", "__path__", "__file__")
 
@@ -228,16 +226,16 @@ def _use_originals_as_defaults(load: Load, function: FunctionType) -> None:
 
 def _add_source(function: FunctionType, file: str, first_line: int, text: str) -> None:
     """Gives `linecache` a function's source lines, so that tracebacks show them although the host lacks the file."""
+    from depalma.shipping import source_lines  # Only workers that need it pay for it.
+
     module = function.__globals__.get("__name__")
-    if module != "__main__" and (os.path.exists(file) or getattr(sys.modules.get(str(module)), "__file__", "") == file):
+    is_of_file = module != "__main__" and (
+        os.path.exists(file) or getattr(sys.modules.get(str(module)), "__file__", "") == file
+    )
+    if is_of_file and not source_lines.replayed_task:
         return  # The host has imported this module or may do so, and then needs all of its lines.
-    lines = _sources.setdefault(file, [])
-    # An entry without a time of modification is never compared with the disk. IPython shows its cells this way.
-    linecache.cache[file] = (0, None, lines, file)
-    sent = [f"{line}\n" for line in text.removesuffix("\n").split("\n")]
-    start = first_line - 1
-    lines.extend(["...\n"] * (start - len(lines)))
-    lines[start : start + len(sent)] = sent
+    if (name := source_lines.register(file, first_line, text)) != file:
+        function.__code__ = source_lines.with_file_name(function.__code__, name)
 
 
 # ---------------------------------------------------------------- classes

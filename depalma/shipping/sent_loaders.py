@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import io
-import linecache
 import os
 from collections.abc import Iterable
 from contextlib import suppress
 from importlib.machinery import ExtensionFileLoader, ModuleSpec, SourceFileLoader, SourcelessFileLoader
 from types import CodeType, ModuleType
 from typing import Any
+
+from depalma.shipping import source_lines
 
 
 def spec_at(place: str, sent: ModuleSpec) -> ModuleSpec:
@@ -74,18 +74,16 @@ class SentLoader:
 class _Source(SentLoader, SourceFileLoader):  # type: ignore[misc]
     def get_code(self, fullname: str) -> CodeType | None:
         """Returns the code that was sent, and has tracebacks and `inspect` show its text, whatever the place has."""
+        name = self.path
         with suppress(ImportError, SyntaxError, UnicodeError):  # Compiling tells of that.
-            text = self.get_source(fullname) or ""
-            lines = io.StringIO(text if text.endswith("\n") else f"{text}\n").readlines()
-            # An entry without a time of modification is never compared with the disk.
-            linecache.cache[self.path] = (len(text), None, lines, self.path)
+            name = source_lines.register(self.path, 1, self.get_source(fullname) or "")
         try:
             # This keeps the bytecode in the bundle. Beside the place, it would pass for that of the file there.
             code = SourceFileLoader(fullname, self.sent_file).get_code(fullname)
         except SyntaxError as error:
             error.filename = self.path
             raise
-        return code and _with_file_name(code, self.path)
+        return code and source_lines.with_file_name(code, name)
 
 
 class _Bytecode(SentLoader, SourcelessFileLoader):
@@ -98,8 +96,3 @@ class _Extension(SentLoader, ExtensionFileLoader):
         module = super().create_module(self._sent)
         module.__file__ = self.path
         return module
-
-
-def _with_file_name(code: CodeType, name: str) -> CodeType:
-    constants = tuple(_with_file_name(one, name) if isinstance(one, CodeType) else one for one in code.co_consts)
-    return code.replace(co_filename=name, co_consts=constants)

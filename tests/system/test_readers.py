@@ -139,6 +139,9 @@ def test_a_job_is_closed_until_it_is_opened_and_after(lab: Lab, wait_until: Wait
 
     lab.ctl("ann", "set", *jobs, "--readers", "cy,bob")
     assert open_ways(ways) == set(ways)
+    with pytest.raises(Rejected, match="not yours"):  # The pickles have the script's globals too.
+        next(bob.job(call_id).as_completed()).run_here()
+    assert call.run_here() == next(lab.admin.job(call_id).as_completed()).run_here() == RECORDS
     shown = lab.ctl("bob", "show", job.id)
     assert "cy, bob" in shown
     assert VARIABLE not in shown + lab.ctl("bob", "show", job.id, "-o", "json")

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
         JobViewJson,
         LinesJson,
         QueuePageJson,
+        StoredCallJson,
         TaskListJson,
         TaskViewJson,
         WhyWaitingJson,
@@ -129,6 +130,11 @@ def task_path(name: str) -> str:
 def task(name: str) -> ApiCall[TaskViewJson]:
     """Returns one task, named like `42.7`. Errors: Rejected (unknown_job, unknown_task)."""
     return get(task_path(name))
+
+
+def task_call(name: str) -> ApiCall[StoredCallJson]:
+    """Returns what is stored of a task's call. Errors: Rejected (no_result, not_finished, result_gone)."""
+    return get(f"{task_path(name)}/call")
 
 
 def task_when_over(name: str, wait_s: float) -> ApiCall[TaskViewJson]:

@@ -10,6 +10,7 @@ from typing import Literal
 from msgspec import Struct
 
 from depalma.model.api.views import JobView, Outage
+from depalma.model.jobs import Payload
 from depalma.model.output.ranking import RankedTask
 
 #: A line of output: the offset of its first byte, and its text without the line feed.
@@ -181,6 +182,28 @@ class TaskContents(Struct, frozen=True, omit_defaults=True):
 
 class JobContents(Struct, frozen=True):
     tasks: list[TaskContents]
+
+
+class SourceResult(Struct, frozen=True):
+    """The result of another task, which stands for a future in a call."""
+
+    key: int  #: what the pickle calls it
+    job: int
+    task: int
+    result: Payload
+    on_host_only: bool
+
+
+class StoredCall(Struct, frozen=True):
+    """What is stored of a function's task."""
+
+    python: str  #: the version that it needs, like `3.14`; empty if any will do
+    function: str  #: the name of the job's function, unless that is pickled
+    function_pickle: Payload | None
+    argument: bytes  #: the pickle of its own function or None, its arguments, and its keywords
+    code: tuple[str, ...]  #: the blobs with its user's modules
+    data: tuple[str, ...]  #: the blobs with its large data
+    sources: list[SourceResult]
 
 
 class HostObstacle(Struct, frozen=True):

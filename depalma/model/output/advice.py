@@ -1,4 +1,4 @@
-"""Suggests `depalmactl` command lines for a job that has failed, from the JSON of the job's view. [pure]"""
+"""Suggests command lines for a job that has failed, from the JSON of the job's view. [pure]"""
 
 from __future__ import annotations
 
@@ -23,6 +23,9 @@ def advice_for(job: Mapping[str, Any]) -> tuple[Advice, ...]:
         if job["kind"] == "command" and (asked.get("project") or {}).get("name"):
             hint = " (add the script's directory, if any)" if asked.get("has_script") else ""
             advice.append(Advice(f"to run it with your edits{hint}", command_with_edits(job)))
+        if job["kind"] == "function" and failure["state"] == "failed" and not job.get("archived"):
+            place = int(failure["task"].rpartition(".")[2]) - asked.get("first_index", 0)
+            advice.append(Advice("to debug it in Python", f"depalma.Client().job({job['id']})[{place}].run_here()"))
         advice.append(Advice("to try again", f"depalmactl retry {job['id']}"))
     return tuple(advice)
 
