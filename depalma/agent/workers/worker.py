@@ -451,6 +451,13 @@ def describe(problem: BaseException) -> str:
     return data.decode()
 
 
+def _at_breakpoint(*args: Any, **kwargs: Any) -> Any:
+    """Fails the call at `breakpoint()`, unless its job has chosen another debugger, or none. Errors: RuntimeError."""
+    if os.environ.get("PYTHONBREAKPOINT"):
+        return sys.__breakpointhook__(*args, **kwargs)
+    raise RuntimeError("breakpoint() has no terminal in a task: call run_here() on its future, and it stops there")
+
+
 def prepare(code_dir: str) -> None:
     """Prepares this interpreter to run the functions of a code tree."""
     sys.path[0] = code_dir
@@ -459,6 +466,7 @@ def prepare(code_dir: str) -> None:
         del os.environ[HASH_SEED]  # It has had its effect, and a function gets the same variables as a command.
     prepare_streams()
     faulthandler.enable()
+    sys.breakpointhook = _at_breakpoint
     main_module.install()
     child_process.import_ahead()
     atexit.register(drop_kept_state)  # The handlers of the user come later, and so run before it.
