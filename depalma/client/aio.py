@@ -525,6 +525,12 @@ class AsyncTaskHandle(TaskOutcome):
         """Returns what the function returned (a command: its exit code). Errors: see `TaskHandle.result`."""
         return value_of(self.job_id, *await self._download())
 
+    async def run_here(self) -> Any:
+        """Runs the task's call again in this thread, while its event loop waits. See `TaskFuture.run_here`."""
+        from depalma.client import replay  # Few programs need it.
+
+        return replay.run_here(self._client._core.connections, self.id)
+
     async def outputs(self, folder: str | os.PathLike[str] | None = None, *, force: bool = False) -> Path:
         """Returns the directory with the files that the task was asked to keep. See `TaskHandle.outputs`."""
         from depalma.client.transfers.task_archives import fetch_outputs  # loads tarfile

@@ -29,7 +29,7 @@ from depalma.client.project.client_projects import ClientProjects
 from depalma.client.results import download as result_download
 from depalma.client.results.stream import ResultStream
 from depalma.client.results.task_outcome import Downloaded
-from depalma.client.submission import sources, submitting
+from depalma.client.submission import sources
 from depalma.client.submission.single_calls import SingleCalls
 from depalma.client.submission.specs import PreparedJob
 from depalma.errors import DepalmaError
@@ -190,7 +190,7 @@ class ClientCore:
 
     def fetch(self, payload: Payload) -> Data:
         """Returns the bytes of a payload, from the cluster if they are not inline."""
-        return self.run(submitting.blob(payload))
+        return self.run(result_download.blob(payload))
 
     def download(self, job: int, result: TaskResult, timeout_s: float | None = None) -> Downloaded:
         """Returns a result with its bytes, also after `close`: a future that is done has to give its value."""

@@ -19,6 +19,10 @@ class AsyncTaskFuture(asyncio.Future[Any], FutureArgument):
         self.add_done_callback(self._pass_on_cancellation)
         future.add_done_callback(self._follow_soon)
 
+    async def run_here(self) -> Any:
+        """Runs the call again in this thread, while its event loop waits. See `TaskFuture.run_here`."""
+        return self._future.run_here()
+
     def _as_argument(self) -> Nested:
         """Returns the reference that stands for this future in the pickle of another call.
 

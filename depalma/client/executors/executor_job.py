@@ -65,7 +65,7 @@ class ExecutorJob:
 
     def __init__(self, core: ClientCore) -> None:
         self.id = 0
-        self.pending = PendingFutures(core.endpoints)
+        self.pending = PendingFutures(core.connections)
         self.closed = False
         self._core = core
         self._lock = threading.RLock()  # the garbage collector may close it

@@ -33,7 +33,7 @@ from depalma.shipping.results import Data
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
 
-    from depalma.client.http.transport import Endpoints
+    from depalma.client.http.connections import ConnectionPool
 
     R = TypeVar("R", default=Any)  #: what a function returns
 else:
@@ -89,8 +89,9 @@ class _RemoteValue:
 class PendingFutures:
     """Futures that are not done, or whose callbacks still run."""
 
-    def __init__(self, endpoints: Endpoints | None = None) -> None:
-        self.endpoints = endpoints  #: of their cluster
+    def __init__(self, connections: ConnectionPool) -> None:
+        self.connections = connections
+        self.endpoints = connections.endpoints  #: of their cluster
         self.sender: threading.Thread | None = None  #: the thread that submits their calls, if it also runs callbacks
         self._futures: set[TaskFuture] = set()
         self._changed = threading.Condition()
@@ -210,6 +211,19 @@ class TaskFuture(Future[R], FutureArgument):
         """Returns the error of the task, if there is one. Errors: CancelledError, TimeoutError."""
         self._refuse_parents()
         return super().exception(timeout)
+
+    def run_here(self) -> R:
+        """Runs the call again in this process, as it was submitted, so that a debugger can look into it.
+
+        Returns its value. The task and the future stay as they are.
+        Errors: what the call raises; HostMismatch; Rejected (not_authorised, no_result, not_finished, result_gone).
+        """
+        from depalma.client import replay  # Few programs need it.
+
+        if self._await_task() is not None or self._pending is None:
+            raise DepalmaError("the cluster has not got this call, so it cannot be run here") from self._refusal
+        value: R = replay.run_here(self._pending.connections, self.task_id)
+        return value
 
     def __repr__(self) -> str:
         if self.cancelled():

@@ -81,6 +81,12 @@ class TaskHandle(TaskOutcome):
         """
         return value_of(self.job_id, *self._core.download(self.job_id, self._result))
 
+    def run_here(self) -> Any:
+        """Runs the task's call again in this process, and returns its value. See `TaskFuture.run_here`."""
+        from depalma.client import replay  # Few programs need it.
+
+        return replay.run_here(self._core.connections, self.id)
+
     def outputs(self, folder: str | os.PathLike[str] | None = None, *, force: bool = False) -> Path:
         """Returns the directory with the files that the task was asked to keep: `folder`, which must be new or empty,
         or a new temporary one. With `force`, `folder` may have files, and those of the same names are replaced.

@@ -10,7 +10,6 @@ from depalma.client.http.transport import BYTES, Request, Response
 from depalma.client.jobs import calls
 from depalma.client.results.task_outcome import Downloaded
 from depalma.client.routes import jobs
-from depalma.client.submission import submitting
 from depalma.errors import JobLost, Rejected
 from depalma.model import FINAL_STATES, Payload, TaskView
 from depalma.model.protocols.results import TaskResult
@@ -25,7 +24,7 @@ def download(job: int, result: TaskResult, timeout_s: float | None = None) -> Ap
     deadline = None if timeout_s is None else time.monotonic() + timeout_s
     while result.result is not None:
         try:
-            return Downloaded(result, (yield from submitting.blob(result.result)))
+            return Downloaded(result, (yield from blob(result.result)))
         except Rejected as error:
             if error.code != "unknown_blob" or not result.on_host_only:
                 raise
@@ -33,10 +32,22 @@ def download(job: int, result: TaskResult, timeout_s: float | None = None) -> Ap
     return Downloaded(result, None)
 
 
+def blob(payload: Payload) -> ApiCall[bytes | bytearray | memoryview]:
+    """Returns the bytes of a payload. Those of a blob are writable, so that arrays can keep them as their memory.
+
+    Errors: Rejected (unknown_blob); DepalmaError if they are not what the digest says.
+    """
+    if not payload.digest:
+        return payload.inline
+    from depalma.client.transfers import blobs  # loads the hash library
+
+    return (yield from blobs.download_whole(payload))
+
+
 def bytes_of(task: str) -> ApiCall[bytes]:
     """Returns the result of a finished task. Errors: Rejected (not_finished, no_result, result_gone, unknown_task)."""
     answer = yield _request_for_result(task)
-    return bytes((yield from submitting.blob(_payload_in(answer))))
+    return bytes((yield from blob(_payload_in(answer))))
 
 
 def _request_for_result(task: str) -> Request:

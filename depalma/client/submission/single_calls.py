@@ -68,7 +68,7 @@ class SingleCalls:
     """The single calls of one client."""
 
     def __init__(self, connections: ConnectionPool, stream: ResultStream) -> None:
-        self.pending = PendingFutures(connections.endpoints)
+        self.pending = PendingFutures(connections)
         self._connections = connections
         self._stream = stream
         self._streak = _Streak()

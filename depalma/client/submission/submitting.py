@@ -198,18 +198,6 @@ def close_job(job: int) -> ApiCall[None]:
     return submissions.close(job)
 
 
-def blob(payload: Payload) -> ApiCall[bytes | bytearray | memoryview]:
-    """Returns the bytes of a payload. Those of a blob are writable, so that arrays can keep them as their memory.
-
-    Errors: Rejected (unknown_blob); DepalmaError if they are not what the digest says.
-    """
-    if not payload.digest:
-        return payload.inline
-    from depalma.client.transfers import blobs  # loads the hash library
-
-    return (yield from blobs.download_whole(payload))
-
-
 def results_request(session: str, cursors: Mapping[int, int], follow: bool = True) -> Request:
     """Returns the request that opens a stream of results."""
     body = ResultsRequest(session=session, cursors={str(job): cursor for job, cursor in cursors.items()}, follow=follow)
