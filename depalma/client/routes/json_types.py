@@ -1567,6 +1567,14 @@ class SlurmSignalJson(TypedDict, total=False):
     before_s: int
 
 
+class SourceResultJson(TypedDict, total=False):
+    key: int
+    job: int
+    task: int
+    result: PayloadJson
+    on_host_only: bool
+
+
 class StorageViewJson(TypedDict, total=False):
     copies: int
     master_bytes: int
@@ -1583,6 +1591,16 @@ class StorageViewJson(TypedDict, total=False):
     backlog_age_s: float
     awaiting_room: dict[str, int]
     held_after_restore: HeldDataJson | None
+
+
+class StoredCallJson(TypedDict, total=False):
+    python: str
+    function: str
+    function_pickle: PayloadJson | None
+    argument: str
+    code: list[str]
+    data: list[str]
+    sources: list[SourceResultJson]
 
 
 class StoredItemJson(TypedDict, total=False):
