@@ -190,6 +190,8 @@ def _from_parts(record: dict[str, Any], members: list[BaseException], loads: Loa
     error = from_contents(kind, arguments, attributes)
     if message_of(error) != record["message"]:
         str(error)  # fails if the message needs a part that could not be serialised
+        if hasattr(kind, "stored_message"):  # The class is of another Python, and has lost its `__str__`.
+            set_field(error, "stored_message", record["message"])
     return error
 
 

@@ -14,8 +14,8 @@ from __future__ import annotations
 
 import pickle
 import sys
-from collections.abc import Iterable
-from typing import Any, NamedTuple
+from collections.abc import Sequence
+from typing import Any, NamedTuple, NoReturn
 
 from depalma.shipping import script
 
@@ -23,6 +23,8 @@ MAGIC = b"\0DPR1"
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 _END_BYTES = 8 + len(MAGIC)
 _ALIGNMENT = 64
+#: Each pickle that has a function or a class by value has these bytes.
+_BY_VALUE = b"cloudpickle"
 #: Values of these types name no class and have no buffer.
 _SCALARS = frozenset({type(None), bool, int, float})
 #: The opcodes that may stand before a large buffer or string, and how many bytes its length has after each.
@@ -182,7 +184,9 @@ def load_value(data: Data) -> Any:
     Errors: whatever unpickling raises.
     """
     details = details_of(data)
-    python = details.get("python", PYTHON)
+    if not details:
+        return _load_without_trailer(data)
+    python = details["python"]
     if "buffers" not in details or isinstance(data, bytes):
         return loads(data, python)
     view = memoryview(data)
@@ -198,17 +202,60 @@ def load_value(data: Data) -> Any:
     return loads(b"".join([*rest, view[position:]]), python, buffers)
 
 
-def loads(data: Data, python: str, buffers: Iterable[memoryview] = ()) -> Any:
-    """Unpickles data that was made by the Python version `python`.
+def loads(data: Data, python: str, buffers: Sequence[memoryview] = ()) -> Any:
+    """Unpickles data that was made by the Python version `python`, which is empty if nobody knows it.
 
-    Bytecode of another version is refused. Errors: whatever unpickling raises.
+    The classes and functions of another version come without their bytecode, which may crash the interpreter.
+    Errors: HostMismatch, and whatever unpickling raises.
     """
-    if python != PYTHON:
-        data = bytes(data)
-        # This is how cloudpickle names code. That of another version may crash the interpreter.
-        if b"\x8c\x08CodeType" in data and b"cloudpickle" in data:
-            raise pickle.UnpicklingError(f"it contains bytecode of Python {python}")
-    return pickle.loads(data, buffers=buffers)
+    if python == PYTHON or _BY_VALUE not in (data := bytes(data)):
+        return pickle.loads(data, buffers=buffers)
+    from depalma.shipping import other_python
+
+    return other_python.loads(data, f"Python {python}" if python else "an unknown Python", buffers, _is_safe_to_load)
+
+
+def _is_safe_to_load(data: bytes) -> bool:
+    """Returns whether bytes are no pickle with bytecode, or else are a result, whose trailer names its Python."""
+    return b"\x8c\x08CodeType" not in data or _BY_VALUE not in data or data.endswith(MAGIC)
+
+
+class _NamesAClass(Exception):
+    """A pickle has more than built-in types."""
+
+
+class _BuiltInsOnly(pickle.Unpickler):
+    def find_class(self, module: str, name: str) -> NoReturn:
+        raise _NamesAClass
+
+
+class _Reader:
+    """A file for an unpickler, which reads memory without a copy."""
+
+    def __init__(self, data: Data) -> None:
+        self._rest = memoryview(data)
+
+    def read(self, size_bytes: int) -> Any:
+        part, self._rest = self._rest[:size_bytes], self._rest[size_bytes:]
+        return part
+
+    def readinto(self, target: memoryview) -> int:
+        target[:] = self.read(len(target))
+        return len(target)
+
+    def readline(self) -> NoReturn:
+        raise pickle.UnpicklingError("a result has no opcodes of text")
+
+
+def _load_without_trailer(data: Data) -> Any:
+    """Unpickles a value of built-in types, or any value of the first release, which did not note its Python."""
+    if len(data) < _APART_BYTES:
+        return loads(data, "")
+    try:  # Searching a large result for definitions would cost a pass over it.
+        return _BuiltInsOnly(_Reader(data)).load()
+    except _NamesAClass:
+        pass
+    return loads(data, "")
 
 
 def _with_details(data: bytes, details: dict[str, Any]) -> bytes:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-import pickle
 from collections.abc import Callable
+
+from depalma.shipping import results
 
 
 def whole_exception(
@@ -14,7 +15,7 @@ def whole_exception(
     If it cannot be rebuilt, `stand_in` gets the name of its class, its message and the reason.
     """
     try:
-        value = pickle.loads(data)
+        value = results.load_value(data)
     except Exception as error:  # user classes may refuse to be rebuilt in any way; the traceback text remains
         name, _, message = traceback.rpartition("\n")[2].partition(": ")
         return stand_in(name, message, f"{type(error).__name__}: {error}")

@@ -49,10 +49,12 @@ def _loaded(job: int, result: TaskResult, data: Data) -> Any:
     except Exception as error:  # unpickling runs user code
         python = results.details_of(data).get("python", results.PYTHON)
         what = f"the result of task {job}.{result.task} on {result.host} cannot be unpickled here"
+        if isinstance(error, HostMismatch):  # It names the class and the remedy.
+            raise HostMismatch(f"{what}, since it is of another Python: {error}") from error
         if python != results.PYTHON:
             raise HostMismatch(
-                f"{what} ({name_of(error)}: {error}): that host runs Python {python}, this program Python "
-                f"{results.PYTHON}. Return built-in types, or use the same version"
+                f"{what} ({name_of(error)}: {error}): that host ran Python {python}, this program Python "
+                f"{results.PYTHON}. Define the classes that it has, and install the packages of that host"
             ) from error
         add_note(error, f"{what}: install the same packages as on that host, or return built-in types")
         raise

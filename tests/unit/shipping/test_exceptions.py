@@ -134,15 +134,14 @@ def test_a_missing_module_names_package_host_and_command() -> None:
 
 def test_what_another_python_made_names_both_versions(of_the_host: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(results, "PYTHON", "3.9")
-    fine, *unreadable = (b"".join(results.dump_pieces(value)) for value in (range(3), of_the_host(), lambda: 1))
+    fine, unreadable = (b"".join(results.dump_pieces(value)) for value in (range(3), of_the_host()))
     raised = results.dump_error(ModuleNotFoundError("No module named 'pathlib._local'", name="pathlib._local"), LIMIT)
     monkeypatch.undo()
     both = f"Python 3.9, this program Python {results.PYTHON}"
 
     assert value_of(1, TaskResult(0, "succeeded"), fine) == range(3)
-    for data in unreadable:
-        with pytest.raises(HostMismatch, match=both):
-            value_of(1, TaskResult(0, "succeeded"), data)
+    with pytest.raises(HostMismatch, match=both):
+        value_of(1, TaskResult(0, "succeeded"), unreadable)
     assert both in str(error_of(1, FAILED, raised))
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import pickle
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -300,8 +299,10 @@ def _entry(session: CliSession, task: TaskViewJson, data: bytes | None) -> dict[
 
 
 def _unpickled(task: str, data: bytes) -> Any:
+    from depalma.shipping import results
+
     try:
-        return pickle.loads(data)
+        return results.load_value(data)
     except Exception as error:  # anything can happen in the code that a pickle names; it is the user's own
         raise failures.Failure(
             f"the result of {task} cannot be unpickled here: {type(error).__name__}: {error}. "
