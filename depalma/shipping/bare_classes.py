@@ -1,7 +1,7 @@
 """The classes and functions of a result that another Python has stored, rebuilt without their bytecode.
 
-A *bare* class has the name, the bases and the constants of the stored one. Its methods are *stubs*, which raise an error
-when they are called. `other_python.py` makes one where the reader has no class of that name.
+A *bare* class has the name, the bases and the constants of the stored one. Its methods are *stubs*, which raise an
+error when they are called. `other_python.py` makes one where the reader has no class of that name.
 
 A task may return an instance of a bare class, so stored results depend on the names of the functions here.
 """

@@ -13,6 +13,7 @@ from __future__ import annotations
 import dataclasses
 import enum
 import io
+import operator
 import pickle
 import sys
 import threading
@@ -215,7 +216,8 @@ class _Unpickler(pickle._Unpickler):
             return self._choose(*arguments)
         if function is types.CodeType:
             return StoredCode(arguments[12])
-        if self._is_own(function):
+        # An item of a tuple keeps its own mark. So annotations that follow a value cannot make it fail.
+        if self._is_own(function) or (function is operator.getitem and type(arguments[0]) is tuple):
             return function(*arguments)
         self.require(function, arguments)
         if is_bare(function):
@@ -279,7 +281,7 @@ class _Unpickler(pickle._Unpickler):
         if not self._is_safe(data := self.stack[-1]):
             self.failures[id(data)] = data, Unreadable(HostMismatch(f"a pickle in it has bytecode of {self._python}"))
 
-    # ------------------------------------------------------------ in place of the steps of cloudpickle and rebuilding.py
+    # ------------------------------------------------------------ in place of the steps that rebuild definitions
 
     def _is_own(self, function: object) -> bool:
         return getattr(function.func if type(function) is partial else function, "__self__", None) is self
@@ -293,10 +295,9 @@ class _Unpickler(pickle._Unpickler):
             return partial(default, body=details[2])
         if name == "add_members":
             return partial(self._add_members, details[0])
-        if self._is_own(default):
-            return default
-        self.require(request, default)
-        return rebuilding.choose(request, default)
+        if name in ("make_named", "fill_named", "set_attributes") and not self._is_own(default):
+            return rebuilding.choose(request, default)  # for a singleton, which may be a global of the reader
+        return default
 
     def _make_function(self, code: StoredCode, *_: object) -> object:
         return bare_classes.stub(self._python, code.qualname)

@@ -4,6 +4,7 @@ Run as a program, it calls each of them on a local cluster of the Depalma that i
 the directory that its argument names. It has to run on every release, and on Python 3.11.
 """
 
+# ruff: noqa: UP037, UP045, UP046
 import abc
 import collections
 import collections.abc
