@@ -102,6 +102,8 @@ def add_members(cls: Any, members: list[tuple[Any, ...]], names: list[str]) -> N
     cls._value2member_map_.clear()
     class_building.add_members(cls, [class_building.Member(*member) for member in members])
     cls._member_names_[:] = names
+    for place, name in enumerate(names):  # A combination of flags may list its members before they are filled.
+        cls[name]._sort_order_ = place
 
 
 def is_bare(value: object) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import enum
 import functools
 import importlib.util
 import pickle
@@ -292,6 +293,16 @@ def test_a_module_that_only_methods_need_may_be_missing(monkeypatch: pytest.Monk
     for data in needing_it:
         with pytest.raises(HostMismatch, match="No module named 'only_on_the_host'"):
             value(data)
+
+
+def test_flags_keep_their_order_and_named_combinations() -> None:
+    Mode = enum.IntFlag("Mode", {"WRITE": 2, "READ": 1, "BOTH": 3, "RUN": 4})
+    both, combined = value(as_of_another_python((Mode.BOTH, Mode(7))))
+    assert (type(both) is Mode, both.name, [flag.name for flag in combined]) == (
+        False,
+        "BOTH",
+        ["WRITE", "READ", "RUN"],
+    )
 
 
 def test_bytecode_in_a_nested_pickle_is_refused() -> None:
