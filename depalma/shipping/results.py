@@ -25,6 +25,8 @@ _END_BYTES = 8 + len(MAGIC)
 _ALIGNMENT = 64
 #: Each pickle that has a function or a class by value has these bytes.
 _BY_VALUE = b"cloudpickle"
+#: A shorter result has room for neither a definition nor a buffer.
+_TINY_BYTES = 64
 #: Values of these types name no class and have no buffer.
 _SCALARS = frozenset({type(None), bool, int, float})
 #: The opcodes that may stand before a large buffer or string, and how many bytes its length has after each.
@@ -183,6 +185,8 @@ def load_value(data: Data) -> Any:
 
     Errors: whatever unpickling raises.
     """
+    if len(data) < _TINY_BYTES:  # the results of most short tasks
+        return pickle.loads(data)
     details = details_of(data)
     if not details:
         return _load_without_trailer(data)

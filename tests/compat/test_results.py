@@ -317,7 +317,7 @@ def test_bytecode_in_a_nested_pickle_is_refused() -> None:
 @pytest.mark.parametrize("kind", [bytes, bytearray, memoryview])
 def test_built_in_values_need_no_trailer(kind: Any) -> None:
     large = [b"cloudpickle" * 10_000, "x" * 100_000, bytearray(100_000), [0.5] * 100_000]
-    for returned in (large, "cloudpickle"):
+    for returned in (large, "cloudpickle" * 10):
         data = b"".join(results.dump_pieces(returned))
         assert not results.details_of(data)
         assert results.load_value(kind(data)) == returned
@@ -353,6 +353,7 @@ with depalma.LocalCluster(masters=1, agents=1, slots=1, start_s=100) as cluster,
     for _ in range(2):
         job = client.map(stores, [data], reuse=True)
         print(*with_class(next(iter(client.job(job.id).results()))))
+    assert job.tasks()[0].reused_from
     os.environ.update(DEPALMA_MASTERS=cluster.masters[0], DEPALMA_TOKEN_FILE=cluster.token_file)
     command = [sys.executable, "-m", "depalma.ctl", "result", f"{job.id}.0"]
     print(subprocess.check_output(command, text=True))
