@@ -267,7 +267,8 @@ class _Unpickler(pickle._Unpickler):
                 object.__setattr__(target, name, value)
             else:
                 vars(target)[name] = value
-        for name, value in (slots or {}).items():
+        # Those that this Python lacks come last, since a field of a dataclass is of use without them.
+        for name, value in sorted((slots or {}).items(), key=lambda slot: not hasattr(type(target), slot[0])):
             setattr(target, name, value)
 
     def _pop(self) -> None:

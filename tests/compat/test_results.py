@@ -305,6 +305,12 @@ def test_flags_keep_their_order_and_named_combinations() -> None:
     )
 
 
+def test_the_fields_of_dataclasses_may_have_slots_that_the_reader_lacks() -> None:
+    data = as_of_another_python(dataclasses.make_dataclass("Sample", ["size"])(3))
+    assert b"\x8c\x03doc" in data
+    assert dataclasses.asdict(value(data.replace(b"\x8c\x03doc", b"\x8c\x03new"))) == {"size": 3}
+
+
 def test_bytecode_in_a_nested_pickle_is_refused() -> None:
     class Wrapper:
         def __reduce__(self) -> tuple[Any, ...]:
