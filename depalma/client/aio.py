@@ -529,6 +529,12 @@ class AsyncTaskHandle(TaskOutcome):
         """Returns what the function returned (a command: its exit code). Errors: see `TaskHandle.result`."""
         return value_of(self.job_id, *await self._download())
 
+    async def run_here(self) -> Any:
+        """Runs the task's call again in this thread, while its event loop waits. See `TaskFuture.run_here`."""
+        from depalma.client import replay  # Few programs need it.
+
+        return replay.run_here(self._client._core.connections, self.id)
+
     async def outputs(self, folder: str | os.PathLike[str] | None = None, *, force: bool = False) -> Path:
         """Returns the directory with the files that the task was asked to keep. See `TaskHandle.outputs`."""
         from depalma.client.transfers.task_archives import fetch_outputs  # loads tarfile
@@ -586,7 +592,7 @@ class _FutureOnDemand(AsyncTaskFuture):
                 self.set_result(value)
 
 
-class AsyncJobHandle(TaskSequence[asyncio.Future[Any]], AsyncCaller):
+class AsyncJobHandle(TaskSequence[AsyncTaskFuture[Any]], AsyncCaller):
     """A job of the cluster; see `JobHandle`. Its futures are those of asyncio, as in `await asyncio.gather(*job)`.
 
     While the number of its tasks is not known for good, as in an open job, using it as a sequence blocks for a request.
@@ -656,7 +662,7 @@ class AsyncJobHandle(TaskSequence[asyncio.Future[Any]], AsyncCaller):
     async def _run_in_thread(self, call: ApiCall[T]) -> T:
         return await self._client._run_in_thread(call)
 
-    def _futures(self, indices: range) -> Iterator[asyncio.Future[Any]]:
+    def _futures(self, indices: range) -> Iterator[AsyncTaskFuture[Any]]:
         """Yields the futures of these tasks on the running loop."""
         results, loop = self._watched(), asyncio.get_running_loop()
         for index in indices:

@@ -18,7 +18,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from depalma import Client, DepalmaError, JobFailed
+from depalma import Client, DepalmaError, JobFailed, LocalCluster
 from tests.support.seeds import SEED
 from tests.system.one_master import small_cluster  # noqa: F401
 
@@ -285,7 +285,7 @@ def test_an_output_is_open_if_a_child_can_write_to_it_but_not_if_it_is_read(clie
     assert client.map(start, [0], outputs=["rows.txt"]).wait(60).tasks()[0].error_code == "bad_outputs"
 
 
-def test_the_workers_of_a_map_exit_in_order(client: Client, tmp_path: Path, wait_until: Any) -> None:
+def test_the_workers_of_a_map_exit_in_order(cluster: LocalCluster, tmp_path: Path) -> None:
     class Writer:
         def setup(self) -> None:
             self.file = open(tmp_path / f"shard.{os.getpid()}", "w")  # noqa: SIM115
@@ -293,8 +293,9 @@ def test_the_workers_of_a_map_exit_in_order(client: Client, tmp_path: Path, wait
         def __call__(self, item: int) -> None:
             print(item, file=self.file)
 
-    client.map(Writer(), range(20))
-    wait_until(lambda: sum(len(path.read_text().split()) for path in tmp_path.glob("shard.*")), lambda n: n == 20)
+    with cluster.client() as client:
+        client.map(Writer(), range(20)).wait(60)
+    assert sum(len(path.read_text().split()) for path in tmp_path.glob("shard.*")) == 20
 
 
 def test_the_programs_of_a_worker_may_finish_after_its_exit(client: Client, tmp_path: Path, caplog) -> None:
@@ -518,3 +519,43 @@ def test_the_end_of_an_executor_with_other_options_leaves_the_workers_alone(clie
         client.job(other.job_id).wait(60)
         assert executor.submit(os.getpid).result(60) == pid
     assert not os.path.exists(f"/proc/{pid}")
+
+
+CHILDREN = """
+import multiprocessing, os, sys, depalma
+def renewed():
+    return os.getcwd(), {name: value for name, value in os.environ.items() if name.startswith("DEPALMA_")}
+def child(number, sender):
+    depalma.report(loss=number)
+    print("out", number)
+    print("err", number, file=sys.stderr)
+    sender.send(renewed())
+def call(number):
+    if number == 0:  # A fork server that starts now inherits these.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+        os.dup2(1, 2)
+    context = multiprocessing.get_context(method)
+    receiver, sender = context.Pipe()
+    process = context.Process(target=child, args=(number, sender))
+    process.start()
+    process.join()
+    assert process.exitcode == 0 and receiver.recv() == renewed()
+    return os.getpid()
+with depalma.Client() as client:
+    pids = set()
+    for method in ("fork", "spawn", "forkserver"):
+        for number, options in enumerate([{"checkpoint": "saved"}, {}, {"checkpoint": "other"}]):
+            job = client.map(call, [number], on_host=client.hosts()[0].name, **options)
+            pids.update(job.results())
+            assert client.compare(job)[0]["loss"] == number, method
+            if number:
+                assert (job.logs(), job.logs(0, "stderr")) == (f"out {number}\\n", f"err {number}\\n"), method
+    assert len(pids) == 1
+"""
+
+
+def test_a_child_has_what_is_renewed_for_the_call_that_starts_it(environment: dict[str, str]) -> None:
+    done = subprocess.run(
+        [sys.executable, "-c", CHILDREN], env=environment, capture_output=True, text=True, timeout=100
+    )
+    assert done.returncode == 0, done.stderr
