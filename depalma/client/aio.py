@@ -592,7 +592,7 @@ class _FutureOnDemand(AsyncTaskFuture):
                 self.set_result(value)
 
 
-class AsyncJobHandle(TaskSequence[AsyncTaskFuture[Any]], AsyncCaller):
+class AsyncJobHandle(TaskSequence[AsyncTaskFuture], AsyncCaller):
     """A job of the cluster; see `JobHandle`. Its futures are those of asyncio, as in `await asyncio.gather(*job)`.
 
     While the number of its tasks is not known for good, as in an open job, using it as a sequence blocks for a request.
@@ -662,7 +662,7 @@ class AsyncJobHandle(TaskSequence[AsyncTaskFuture[Any]], AsyncCaller):
     async def _run_in_thread(self, call: ApiCall[T]) -> T:
         return await self._client._run_in_thread(call)
 
-    def _futures(self, indices: range) -> Iterator[AsyncTaskFuture[Any]]:
+    def _futures(self, indices: range) -> Iterator[AsyncTaskFuture]:
         """Yields the futures of these tasks on the running loop."""
         results, loop = self._watched(), asyncio.get_running_loop()
         for index in indices:

@@ -541,3 +541,21 @@ def test_a_program_does_not_wait_for_the_futures_of_a_map(client: Client, enviro
     printed = subprocess.check_output([sys.executable, "-c", _LEAVING], env=environment, text=True, timeout=WAIT_S)
     assert printed.split()[:2] == ["True", "False"]
     assert client.job(int(printed.split()[2])).cancel()
+
+
+def test_a_chained_map_goes_with_setup_reuse_and_run_here(client: Client) -> None:
+    class Scaled:
+        def setup(self) -> None:
+            self.factor = 10
+
+        def __call__(self, one: int, other: int) -> int:
+            return self.factor * one + other
+
+    first = client.map(abs, [-1, -2])
+    scaled, plain = client.map(Scaled(), first, first), client.map(add, first, first)
+    assert list(scaled.results(WAIT_S)) == [11, 22]
+    assert (plain[1].result(WAIT_S), plain[1].run_here()) == (4, 4)
+    for items, reused in (([1, 2], 0), ([2, 3], 1)):
+        job = client.map(oct, client.map(abs, items), reuse=True)
+        assert list(job.results(WAIT_S)) == [oct(item) for item in items]
+        assert job.wait(WAIT_S).view().tasks.reused == reused
