@@ -297,3 +297,26 @@ except ZeroDivisionError: pdb.post_mortem()
             process.kill()
             os.close(ours)
             os.close(theirs)
+
+
+def test_the_futures_of_a_job_run_here(run: Run) -> None:
+    run(
+        """
+        import asyncio
+        class Model:
+            def setup(self): self.weight = getattr(self, "weight", 0) + 2
+            def predict(self, item): return self.weight * item
+
+        first = client.map(lambda item: 6 // item, [1, 2, 0])
+        second = client.map(lambda item, other: item + other, first, [10, 20, 30]).wait()
+        assert [client.job(second.id)[place].run_here() for place in (0, 1)] == [16, 23]
+        with pytest.raises(depalma.Rejected) as caught: second[2].run_here()
+        with pytest.raises(ZeroDivisionError): eval(str(caught.value).rpartition(": ")[2])
+        future = client.submit(Model().predict, first[1])
+        assert future.result() == future.run_here() == future.run_here() == 6
+        async def main():
+            async with depalma.AsyncClient() as other:
+                assert await (await other.job(second.id))[1].run_here() == 23
+        asyncio.run(main())
+        """
+    )
