@@ -29,7 +29,7 @@ from depalma.client.project.client_projects import ClientProjects
 from depalma.client.results import download as result_download
 from depalma.client.results.stream import ResultStream
 from depalma.client.results.task_outcome import Downloaded
-from depalma.client.submission import sources, submitting
+from depalma.client.submission import sources
 from depalma.client.submission.single_calls import SingleCalls
 from depalma.client.submission.specs import PreparedJob
 from depalma.errors import DepalmaError
@@ -103,6 +103,8 @@ class ClientCore:
         self._name = setup_method.private_workers()  #: for `JobSpec.client`
         self._fetchers = ThreadPool(_FETCHERS, "depalma-fetch")
         self.single_calls = SingleCalls(self.connections, self.stream)
+        #: Those that the handles of jobs have given out. The end of the program does not wait for them.
+        self.job_futures = PendingFutures(self.connections)
         self.cancellations = Cancellations()
         self.submitted: deque[int] = deque(maxlen=_REMEMBERED_JOBS)  #: the newest jobs that outlive the program
         self.forwarders: set[Forwarder] = set()
@@ -190,7 +192,7 @@ class ClientCore:
 
     def fetch(self, payload: Payload) -> Data:
         """Returns the bytes of a payload, from the cluster if they are not inline."""
-        return self.run(submitting.blob(payload))
+        return self.run(result_download.blob(payload))
 
     def download(self, job: int, result: TaskResult, timeout_s: float | None = None) -> Downloaded:
         """Returns a result with its bytes, also after `close`: a future that is done has to give its value."""
@@ -263,7 +265,7 @@ class ClientCore:
 
     def after_fork(self) -> None:
         """Gives a forked child connections, threads and jobs of its own."""
-        for futures in self.pending():
+        for futures in (*self.pending(), self.job_futures):
             futures.of_parent = True
         self.connections.after_fork()
         self.stream.after_fork()

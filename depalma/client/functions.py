@@ -10,6 +10,7 @@ import os
 import pickle
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
 from depalma.model.software.function_names import find, name_of
@@ -55,8 +56,9 @@ def pack_call(
 
     `pickled_function` is given if the function was pickled on its own: it may want more of the arguments' classes.
     """
-    # A lone scalar has only one pickle, and so needs no fingerprint.
-    may_be_plain = function is None and not keywords and (not reuse or len(arguments) == 1)
+    # A lone scalar has only one pickle, and so needs no fingerprint. But a call carries its function's future keys.
+    is_repeatable = not reuse or (len(arguments) == 1 and not getattr(pickled_function, "future_keys", None))
+    may_be_plain = function is None and not keywords and is_repeatable
     if may_be_plain and _SCALARS.issuperset(map(type, arguments)):
         data = pickle.dumps((None, arguments, keywords), PROTOCOL)
         if len(data) < REPEATED_BYTES:
@@ -68,6 +70,27 @@ def pack_call(
         named = {f"args[{position}]": value for position, value in enumerate(arguments)}
         _explain(error, {"the function": function, **named, **keywords})
         raise
+
+
+class ItemOfJob:
+    """The base of what a job gives a map as items. These have the same pickle, and differ only as its `futures`."""
+
+
+def pack_calls(calls: Iterable[Arguments], pickled_function: bytes = b"", *, reuse: bool = False) -> list[bytes]:
+    """Returns the bytes of the tasks of one job. The rest is as in `pack_call`."""
+    calls = iter(calls)
+    packed = []
+    for arguments, keywords in islice(calls, 1):
+        packed.append(pack_call(None, arguments, keywords, pickled_function, reuse=reuse))
+        if arguments and not reuse and all(isinstance(one, ItemOfJob) for one in arguments):
+            packed += [_with_futures(packed[0], tasks) for tasks, _ in calls]  # Pickling each takes 40 times as long.
+    return packed + [pack_call(None, args, kwargs, pickled_function, reuse=reuse) for args, kwargs in calls]
+
+
+def _with_futures(call: bytes, futures: tuple[object, ...]) -> Packed:
+    copy = Packed(call)
+    vars(copy).update(vars(call), futures=futures)
+    return copy
 
 
 def _repeatably(pack: Callable[[type[Dump]], bytes], pickled_function: bytes = b"") -> bytes:
@@ -86,10 +109,25 @@ def _repeatably(pack: Callable[[type[Dump]], bytes], pickled_function: bytes = b
     return pickled
 
 
-def one_call_each(items: Iterable[object]) -> Iterator[Arguments]:
-    """Yields the arguments of the calls of a map."""
-    for item in items:
-        yield (item,), {}
+def one_call_each(*iterables: Any, strict: bool = True) -> Iterator[Arguments]:
+    """Yields the arguments of the calls of a map. Errors: with `strict`, ValueError if the lengths differ."""
+    # A job gives references to its tasks, for which no results have to come here.
+    iterators = [
+        iter(one._as_items(at) if hasattr(type(one), "_as_items") else one) for at, one in enumerate(iterables)
+    ]
+    ended: list[int] = []  # The ValueError of a strict `zip` could not be told from one that an iterable raises.
+
+    def note_end(place: int) -> Iterator[object]:
+        ended.append(place)
+        yield from ()
+
+    for arguments in zip(*(chain(one, note_end(place)) for place, one in enumerate(iterators)), strict=False):
+        yield arguments, {}
+    if strict and (ended[0] > 0 or any(list(islice(one, 1)) for one in iterators[1:])):
+        raise ValueError(
+            f"map: iterable {ended[0] + 1} is shorter than another; "
+            "give iterables of one length, or strict=False to stop at the shortest"
+        )
 
 
 def _explain(error: Exception, values: dict[str, object]) -> None:

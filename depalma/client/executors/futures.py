@@ -21,6 +21,7 @@ from concurrent.futures import Future, InvalidStateError
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
+from depalma.client.functions import ItemOfJob
 from depalma.client.results.task_outcome import Downloaded, pool_error, value_of
 from depalma.errors import DepalmaError, JobCancelled
 from depalma.model import Payload
@@ -33,7 +34,7 @@ from depalma.shipping.results import Data
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
 
-    from depalma.client.http.transport import Endpoints
+    from depalma.client.http.connections import ConnectionPool
 
     R = TypeVar("R", default=Any)  #: what a function returns
 else:
@@ -89,8 +90,9 @@ class _RemoteValue:
 class PendingFutures:
     """Futures that are not done, or whose callbacks still run."""
 
-    def __init__(self, endpoints: Endpoints | None = None) -> None:
-        self.endpoints = endpoints  #: of their cluster
+    def __init__(self, connections: ConnectionPool) -> None:
+        self.connections = connections
+        self.endpoints = connections.endpoints  #: of their cluster
         self.sender: threading.Thread | None = None  #: the thread that submits their calls, if it also runs callbacks
         self._futures: set[TaskFuture] = set()
         self._changed = threading.Condition()
@@ -193,7 +195,7 @@ class TaskFuture(Future[R], FutureArgument):
     def result(self, timeout: float | None = None) -> R:
         """Returns what the function returned. Errors: the task's, CancelledError, TimeoutError.
 
-        A large value is downloaded only now if the job has `durable=False`, or if it is an argument of another call.
+        A large value is downloaded only now if the future is a job's, an argument of another call, or not `durable`.
         """
         self._refuse_parents()
         began = time.monotonic()
@@ -210,6 +212,19 @@ class TaskFuture(Future[R], FutureArgument):
         """Returns the error of the task, if there is one. Errors: CancelledError, TimeoutError."""
         self._refuse_parents()
         return super().exception(timeout)
+
+    def run_here(self) -> R:
+        """Runs the call again in this process, as it was submitted, so that a debugger can look into it.
+
+        Returns its value. The task and the future stay as they are.
+        Errors: what the call raises; HostMismatch; Rejected (not_authorised, no_result, not_finished, result_gone).
+        """
+        from depalma.client import replay  # Few programs need it.
+
+        if self._await_task() is not None or self._pending is None:
+            raise DepalmaError("the cluster has not got this call, so it cannot be run here") from self._refusal
+        value: R = replay.run_here(self._pending.connections, self.task_id)
+        return value
 
     def __repr__(self) -> str:
         if self.cancelled():
@@ -264,16 +279,9 @@ class TaskFuture(Future[R], FutureArgument):
 
         A small value that has arrived already is embedded, so that the other task need not depend on this one.
         """
-        keys = repeatable.future_keys.get()
-        if self._small_result and keys is None:
-            data = Packed(self._small_result)
-        else:
-            key = self._key if keys is None else keys.setdefault(self, -1 - len(keys))
-            data = Packed(pickle.dumps(Applied(source_results.value_of, key), PROTOCOL))
-            data.futures = (self,)
-        data.modules = self._modules
-        data.has_definitions = True  # The value is not known, so it may hold classes of the script.
-        return ResultOfTask(data)
+        if self._small_result and repeatable.future_keys.get() is None:
+            return _result_of_task(Packed(self._small_result), self._modules)
+        return _placeholder(_value_of(self), (self,), self._modules)
 
     def _await_task(self) -> BaseException | None:
         """Waits until the cluster has this future's task, and returns None.
@@ -347,6 +355,63 @@ class TaskFuture(Future[R], FutureArgument):
             )
 
 
+class TaskReference(FutureArgument, ItemOfJob):
+    """A task of a job as the argument of another call. Unlike a future, it never gets the result, and costs little.
+
+    It has those members of a `TaskFuture` that a submission looks at.
+    """
+
+    def __init__(self, job: int, index: int, key: int, pending: PendingFutures, modules: frozenset[str]) -> None:
+        self._job = job
+        self.index = index
+        self._key = key
+        self._pending = pending
+        self._modules = modules
+
+    def _as_argument(self) -> Nested:
+        return _placeholder(_value_of(self), (self,), self._modules)
+
+    def _await_task(self) -> None:
+        """Returns at once, since the cluster has the task."""
+
+    def done(self) -> bool:
+        """Returns False, since no result ever comes here."""
+        return False
+
+    def __eq__(self, other: object) -> bool:
+        return type(other) is TaskReference and vars(self) == vars(other)
+
+    def __hash__(self) -> int:
+        return hash((self._job, self.index))
+
+    def __repr__(self) -> str:
+        return f"task {self._job}.{self.index}"
+
+
+def values_of(tasks: Sequence[TaskReference], modules: frozenset[str]) -> Nested:
+    """Returns what stands in the pickle of a call for the list of the values of these tasks."""
+    return _placeholder([_value_of(task) for task in tasks], tasks, modules)
+
+
+def _value_of(task: TaskFuture | TaskReference) -> Applied:
+    """Returns what a worker unpickles as the value of a task."""
+    keys = repeatable.future_keys.get()
+    return Applied(source_results.value_of, task._key if keys is None else keys.setdefault(task, -1 - len(keys)))
+
+
+def _placeholder(value: object, tasks: Sequence[TaskFuture | TaskReference], modules: frozenset[str]) -> Nested:
+    """Returns what stands in the pickle of a call for a value that a worker makes from the results of these tasks."""
+    data = Packed(pickle.dumps(value, PROTOCOL))
+    data.futures = tuple(tasks)
+    return _result_of_task(data, modules)
+
+
+def _result_of_task(data: Packed, modules: frozenset[str]) -> Nested:
+    data.modules = modules
+    data.has_definitions = True  # The value is not known, so it may hold classes of the script.
+    return ResultOfTask(data)
+
+
 def _follow_cancellation(future: Any) -> None:
     """Cancels the task of a cancelled future, and wakes the threads that wait for it.
 
@@ -402,6 +467,42 @@ class MapFuture(TaskFuture[Any]):
     def _leave_remote(self, result: TaskResult, download: Download, original: bool) -> None:
         """Completes the future with a function that downloads the result, which `take` calls."""
         self._complete(self.set_result, partial(download, self._job, result))
+
+
+class JobTaskFuture(TaskFuture[R]):
+    """The future that a job's handle gives for one of its tasks.
+
+    Its value is neither downloaded nor unpickled before `result` is called, and never goes into another call from here.
+    """
+
+    _is_large = False  #: its value has to be downloaded
+
+    def __init__(
+        self,
+        core: ResultFetcher,
+        job: int,
+        index: int,
+        cancel_remotely: Callable[[int, int], None],
+        as_argument: Callable[[int], Nested],
+    ) -> None:
+        super().__init__(cancel_remotely)
+        self._job, self.index = job, index
+        self._core = core
+        self._task_as_argument = as_argument
+
+    def _take(self, result: TaskResult) -> None:
+        """Completes the future with a result of its task, unless an earlier one has done so."""
+        if self.done():
+            return
+        if result.state == "succeeded":
+            self.host, self.attempt = result.host, result.attempt
+            self._is_large = result.result is not None and bool(result.result.digest)
+            self._leave_remote(result, self._core.download, original=False)
+        else:
+            self.settle(self._job, result, self._core.with_data, original=False)
+
+    def _as_argument(self) -> Nested:
+        return self._task_as_argument(self.index)
 
 
 class LoneFuture(TaskFuture[R]):
