@@ -63,7 +63,7 @@ def pack_call(
         data = pickle.dumps((None, arguments, keywords), PROTOCOL)
         if len(data) < REPEATED_BYTES:
             return data
-    pack = partial(pickling.dumps_call, function, arguments, keywords, pickled_function)
+    pack = partial(pickling.dumps_call, function, arguments, keywords, getattr(pickled_function, "extras", None))
     try:
         return _repeatably(pack, pickled_function) if reuse else pack()
     except Exception as error:

@@ -1,4 +1,4 @@
-"""Reads annotations without failing and without resolving a lazy import, and gives each a text that holds no data.
+"""Reads annotations without failing and without resolving a lazy import, and gives their texts.
 
 Since Python 3.14 the compiler turns annotations into a function that evaluates them on demand. The value of a `type`
 statement and the bound of a type parameter have such a function too.
@@ -6,7 +6,6 @@ statement and the bound of a type parameter have such a function too.
 
 from __future__ import annotations
 
-import ast
 import dataclasses
 import re
 import sys
@@ -33,8 +32,8 @@ def is_compiled(evaluate: object) -> bool:
     return type(evaluate) is FunctionType and code_scan.is_of_annotations(evaluate.__code__)
 
 
-def evaluated(evaluate: Any, read: Callable[[], dict[str, Any]]) -> tuple[dict[str, Any], list[str]]:
-    """Returns the annotations, and the names of those which cannot be evaluated and are given as text.
+def evaluated(evaluate: Any, read: Callable[[], dict[str, Any]]) -> dict[str, Any]:
+    """Returns the annotations, with texts for those that cannot be evaluated, or that name a lazy import.
 
     `evaluate` is the function that computes them, if there is one. `read` gets them in the usual way.
     """
@@ -42,16 +41,15 @@ def evaluated(evaluate: Any, read: Callable[[], dict[str, Any]]) -> tuple[dict[s
     names = _names(evaluate.__code__) if has_source else ()
     named = {name: evaluate.__globals__[name] for name in names if name in evaluate.__globals__}
     if not any(map(lazy_imports.is_lazy, named.values())) and (whole := _attempt(read)) is not None:
-        return whole, []
-    texts = source_texts(evaluate.__code__) if has_source else {}
+        return whole
+    texts = source_texts(evaluate)
     if has_source:
         eager = {name: value for name, value in named.items() if not lazy_imports.is_lazy(value)}
         evaluate = FunctionType(evaluate.__code__, eager, closure=evaluate.__closure__)
     values = _attempt(lambda: _call(evaluate, annotationlib.Format.FORWARDREF))
     if values is None:
-        return dict(texts), list(texts)
-    unresolved = [name for name in values if name in texts and any(map(is_unresolved, leaves(values[name])))]
-    return values | {name: texts[name] for name in unresolved}, unresolved
+        return dict(texts)
+    return values | {name: texts[name] for name in values if name in texts and _has_unresolved(values[name])}
 
 
 def _attempt(read: Callable[[], dict[str, Any]]) -> dict[str, Any] | None:
@@ -66,9 +64,13 @@ def _names(code: CodeType) -> tuple[str, ...]:
     return tuple(name for part in code_scan.nested_code(code) for name in part.co_names)
 
 
+def source_texts(evaluate: Any) -> dict[str, str]:
+    """Returns the annotations that a function computes as they were written; none unless the compiler has made it."""
+    return _texts_in(evaluate.__code__) if is_compiled(evaluate) else {}
+
+
 @lru_cache(maxsize=1024)
-def source_texts(code: CodeType) -> dict[str, str]:
-    """Returns the annotations that the compiler has put into this code, as they were written."""
+def _texts_in(code: CodeType) -> dict[str, str]:
     # `annotationlib` first tries a real evaluation, which finds no name here.
     blind = FunctionType(code, {"__builtins__": {}}, closure=tuple(CellType() for _ in code.co_freevars))
     return _attempt(lambda: _call(blind, annotationlib.Format.STRING)) or {}
@@ -80,18 +82,11 @@ def _call(evaluate: Any, form: annotationlib.Format) -> dict[str, Any]:
     return annotationlib.call_annotate_function(evaluate, form)
 
 
-def is_unresolved(value: object) -> bool:
-    """Returns whether the value stands for a name that an evaluation did not find. It holds all globals, then."""
-    return type(value) is ForwardRef and getattr(value, "__globals__", None) is not None
-
-
-def leaves(annotation: object) -> Iterator[object]:
-    """Yields the objects of which an annotation is composed, without numbers and `None`."""
-    if parts := _parts(annotation):
-        for part in parts:
-            yield from leaves(part)
-    elif type(annotation) not in (*_NUMBERS, list, tuple) and annotation is not NoneType:
-        yield annotation
+def _has_unresolved(annotation: object) -> bool:
+    """Returns whether a part of an annotation stands for a name that the evaluation did not find."""
+    if type(annotation) is ForwardRef:
+        return getattr(annotation, "__globals__", None) is not None
+    return any(map(_has_unresolved, _parts(annotation)))
 
 
 def _parts(annotation: Any) -> tuple[object, ...]:
@@ -104,29 +99,17 @@ def _parts(annotation: Any) -> tuple[object, ...]:
     if kind.__module__ not in ("typing", "types", "collections.abc") or (origin := get_origin(annotation)) is None:
         return ()
     if origin is Annotated:
-        return origin, annotation.__origin__, *map(as_data, annotation.__metadata__)
+        return origin, annotation.__origin__, *annotation.__metadata__
     return () if origin is annotation else (origin, *get_args(annotation))
-
-
-class _Data:
-    """Stands among the leaves for a text, a number or a list of them."""
-
-
-def as_data(value: object) -> object:
-    """Returns what stands for a value that is not used as a type, so that no number or text in it passes for one."""
-    return _Data() if type(value) in (*_NUMBERS, str, bytes, list, tuple) else value
-
-
-def is_definition(leaf: object) -> bool:
-    """Returns whether a leaf is something like a class, whose name says what it is, and not data."""
-    kind = type(leaf)
-    return issubclass(kind, type) or kind is FunctionType or kind.__module__ in ("typing", "typing_extensions")
 
 
 def text_of(annotation: Any) -> str:
     """Returns a text for an annotation whose source is not known. Unlike its `repr`, it has no data and no address."""
     if type(annotation) is ForwardRef:
-        return _text_of_reference(annotation)
+        found = getattr(annotation, "__extra_names__", None) or {}  # what the evaluation did find, by made-up names
+        return _NAME.sub(
+            lambda word: text_of(found[word[0]]) if word[0] in found else word[0], annotation.__forward_arg__
+        )
     if type(annotation) in _NUMBERS:
         return "..." if annotation is ... else repr(annotation)
     if type(annotation) in (list, tuple):
@@ -136,24 +119,11 @@ def text_of(annotation: Any) -> str:
         if origin is Literal or not arguments:
             return text_of(origin) + (f"[{NOT_SENT}]" if arguments else "")
         return f"{text_of(origin)}[{', '.join(map(text_of, arguments))}]"
-    name = getattr(annotation, "__name__", None) if is_definition(annotation) else None
+    is_named = issubclass(type(annotation), type) or type(annotation).__module__ in ("typing", "typing_extensions")
+    name = getattr(annotation, "__name__", None) if is_named else None
     if annotation is NoneType or type(name) is not str or not name.isidentifier():
         return "None" if annotation is NoneType else NOT_SENT
     return name
-
-
-def _text_of_reference(reference: Any) -> str:
-    text: str = reference.__forward_arg__
-    if not is_unresolved(reference) or text.isidentifier():
-        return text
-    # What the evaluation did find stands in the text: strings as they are, and other values under made-up names.
-    tree = ast.parse(f"[{text}]", mode="eval")
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Constant) and type(node.value) is str:
-            node.value = NOT_SENT
-    found = reference.__extra_names__ or {}
-    text = ast.unparse(tree)[1:-1]
-    return re.sub(r"\w+", lambda word: text_of(found[word[0]]) if word[0] in found else word[0], text)
 
 
 def names_in(annotation: object) -> Iterator[str]:
@@ -161,5 +131,5 @@ def names_in(annotation: object) -> Iterator[str]:
     if type(annotation) is str or type(annotation) is ForwardRef:
         yield from _NAME.findall(annotation if type(annotation) is str else text_of(annotation))
     elif (parts := _parts(annotation)) and parts[0] is not Literal:
-        for part in parts:
+        for part in parts[:2] if parts[0] is Annotated else parts:
             yield from names_in(part)

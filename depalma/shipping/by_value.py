@@ -12,9 +12,8 @@ import enum
 import gc
 import operator
 import sys
-import weakref
 from collections.abc import Callable, Iterable
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import takewhile
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, ForwardRef, NamedTuple
@@ -34,7 +33,6 @@ from depalma.shipping import (
 )
 from depalma.shipping.rebuilding import Applied, step
 from depalma.shipping.script import SCRIPT, Slot
-from depalma.shipping.sent_annotations import SentAnnotations, annotate_of
 from depalma.shipping.standard_objects import Reduction
 
 #: Each `object()` is looked for in all modules, which takes milliseconds. More than so many are data.
@@ -52,32 +50,7 @@ class Extras(NamedTuple):
     """What is sent only if some function asks for it, because it may be large, or need packages that hosts lack."""
 
     subclasses: bool = False
-    annotation_values: bool = False  #: for code that reads annotations
-    annotation_globals: bool = False  #: for code that also evaluates those which the user has written as text
-    #: Those that the call refers to, which may read annotations too. None for what is no part of a call.
-    modules: frozenset[str] | None = frozenset()
-
-
-def extras_of(pickled_function: bytes) -> Extras:
-    """Returns what a function that was pickled on its own wants of its arguments."""
-    extras: Extras | None = getattr(pickled_function, "extras", None)
-    if extras is not None:
-        return extras
-    # A plain pickle keeps no list of its modules, but has their names.
-    return Extras(modules=frozenset(name for name in import_scan.in_pickle(pickled_function) if name in sys.modules))
-
-
-class _Rest:
-    """Stands at the end of a pickle for what depends on all of it."""
-
-
-class _Scope(NamedTuple):
-    """The globals of some functions, and the names in them that only annotations have."""
-
-    values: dict[str, Any]
-    pickled: object  #: what stands for them in the pickle
-    in_code: list[str]  #: named by the annotations of inner functions and classes
-    annotations: list[object]  #: of the functions and classes themselves
+    annotation_globals: bool = False
 
 
 class _EmptyClass(NamedTuple):
@@ -95,8 +68,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self.has_bytecode = False
         self.has_classes = False
         self.slots: dict[Slot, object] = {}  #: the globals and class attributes that the pickle has
-        self.extras = Extras(modules=None)  #: those that are sent
-        self.wanted_extras = self.extras
+        self.extras = Extras()  #: those that are sent
+        self.wanted_extras = Extras()
         self.names_files = True  #: False for a fingerprint
         #: May give the reduction of any object that is no function, class or module.
         self.reduce_first: Callable[[object], Reduction | None] = lambda _: None
@@ -108,28 +81,20 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self._bare_objects = 0
         self._ordinary_types: set[type] = {CellType}  #: spares the checks for each of a million instances
         self._per_process: set[int] = set()  #: the `id` of locks and their like that may be made anew
-        # A cycle would keep all that was pickled alive.
-        self._annotations = annotation_parts.Annotations(weakref.proxy(self), self._script)
-        self._scopes: dict[int, _Scope] = {}  #: by the `id` of the globals
-        self._definitions: set[int] = set()  #: the `id` of those that go by value
+        self._annotations = annotation_parts.Annotations()
         self._attributes: dict[int, dict[str, Any]] = {}  #: by the `id` of their class
-        self._modules_read: dict[int, bool] = {}  #: whether they read annotations, by their number
-        self._trial: Pickler | None = None
-        self._is_trial = False
 
-    def dump(self, value: object) -> None:
-        """Writes the pickle of a value, and behind the value the annotations that may follow it."""
+    def try_to_dump(self, value: object) -> bool:
+        """Pickles a value, and returns whether that has worked."""
         try:
-            super().dump(Applied(operator.getitem, (value, _Rest()), 0))
-        finally:
-            self._trial = None
-        # These two need no second pass.
-        wanted = self.wanted_extras
-        modules = None if wanted.modules is None else wanted.modules | self.modules
-        self.wanted_extras = wanted._replace(modules=modules)
-        self.extras = self.wanted_extras._replace(subclasses=self.extras.subclasses)
-        if completed := self._annotations.completed:  # A worker must not keep the one with texts in place of this one.
-            self.slots |= {slot: (one, completed[id(one)]) for slot, one in self.slots.items() if id(one) in completed}
+            self.dump(value)
+        except Exception:
+            return False
+        return True
+
+    def try_annotations(self, reduce_first: Callable[[object], Reduction | None] = lambda _: None) -> None:
+        """Has each annotation pickled for a trial, and sent as its text if that fails. Call it before `dump`."""
+        self._annotations.can_have = partial(_can_be_pickled, reduce_first)
 
     def reducer_override(self, value: Any) -> Any:
         """Returns the reduction of a value, or NotImplemented for the usual one."""
@@ -140,12 +105,10 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             return value.__reduce__()
         if kind is _EmptyClass:
             return self._reduce_empty_class(value.cls, super().reducer_override(value.cls))
-        if kind is _Rest:
-            return self._reduce_rest()
-        if kind is SentAnnotations or (kind is FunctionType and _is_annotate(value)):
-            return self._annotations.reduce_annotate(value)
         if kind is CodeType:
             return _reduce_code(value, id(value))
+        if kind is FunctionType and value.__name__ == "__annotate__":  # It refers to all that annotations name.
+            return self._annotations.reduce_annotate(value)
         if kind is FunctionType and value.__module__ == _CLOUDPICKLE:
             return NotImplemented
         if kind is FunctionType or issubclass(kind, type):
@@ -173,7 +136,6 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
 
         Those steps make the copy behave like the original when it is unpickled.
         """
-        self._definitions.add(id(value))
         if type(value) is FunctionType:
             return self._reduce_function(value, reduced)
         is_built_in_type = len(reduced) == 2  # such as `NoneType`, which has no attributes to send
@@ -190,7 +152,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
 
     def _dynamic_function_reduce(self, function: FunctionType) -> Any:
         """Takes a function apart as cloudpickle does, which would evaluate its annotations."""
-        if annotate_of(function) is None:
+        if getattr(function, "__annotate__", None) is None:
             return super()._dynamic_function_reduce(function)
         bare = FunctionType(function.__code__, function.__globals__, None, function.__defaults__, function.__closure__)
         for name in ("__name__", "__qualname__", "__module__", "__doc__", "__kwdefaults__", "__dict__"):
@@ -208,10 +170,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self.modules |= import_scan.in_code(code, function.__globals__.get("__package__") or "")
         _, fields = state
         facts = code_scan.facts_of(code)
-        self._note_wishes(function, facts)
-        fields["__annotations__"] = self._annotations.of(function)
-        fields["_cloudpickle_submodules"] += self._annotations.ahead()  # cloudpickle unpickles these, and drops them.
-        withheld = self._amend_globals(function, facts, fields["__globals__"])
+        fields["__annotations__"] = self._annotations.of_function(function)
+        self._amend_globals(function, facts, fields)
         for module in lazy_imports.submodules(fields["__globals__"].values(), facts.names):
             self.modules.add(module)
             fields["_cloudpickle_submodules"].append(lazy_imports.declaration(module))
@@ -230,9 +190,6 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             namespace = self._shared_globals(owner, namespace)
             named = dict.fromkeys(facts.named_globals, MISSING) | fields["__globals__"]
             self.slots |= {(owner, name): value for name, value in named.items()}
-        scope = self._scopes.setdefault(id(function.__globals__), _Scope(function.__globals__, namespace, [], []))
-        scope.in_code.extend(withheld)
-        scope.annotations.extend(fields["__annotations__"].values())
         source = code_scan.source_of(code, code.co_filename)
         fill = step("fill_function", fill, source if self.names_files or source is None else source[1:])
         if self._is_named(function, function.__qualname__):
@@ -245,48 +202,50 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             self._globals[owner] = Applied(step("namespace", dict, owner), attributes)
         return self._globals[owner]
 
-    def _note_wishes(self, function: FunctionType, facts: code_scan.CodeFacts) -> None:
-        """Notes the extras that a function asks for."""
+    def _amend_globals(self, function: FunctionType, facts: code_scan.CodeFacts, fields: dict[str, Any]) -> None:
+        """Adds the globals that cloudpickle has not found, and drops those of inner annotations that cannot be sent."""
         if facts.lists_subclasses:
             self.wanted_extras = self.wanted_extras._replace(subclasses=True)
-        # The functions that `singledispatch` makes go by value too, and mostly do not run in the task.
-        if facts.reads_annotations and function.__globals__.get("__name__") not in sys.stdlib_module_names:
-            self.wanted_extras = self.wanted_extras._replace(annotation_values=True)
-        if facts.evaluates_annotations and function.__globals__ is self._script:
+        if facts.reads_annotations and function.__globals__ is self._script:
             self.wanted_extras = self.wanted_extras._replace(annotation_globals=True)
+        values, found = function.__globals__, fields["__globals__"]
+        for name in filter(values.__contains__, facts.annotation_globals):
+            found[name] = values[name]
+            if not self._annotations.allows(values[name]):
+                del found[name]
+        found |= self._globals_in_texts(fields["__annotations__"], values)
+        hidden = *facts.hidden_globals, *_globals_among_defaults(function)
+        found |= {name: values[name] for name in hidden if name in values}
 
-    def _amend_globals(self, function: FunctionType, facts: code_scan.CodeFacts, found: dict[str, Any]) -> list[str]:
-        """Adds the globals that cloudpickle has not found, and takes out those that only annotations name.
+    def _globals_in_texts(self, annotations: dict[str, Any], values: dict[str, Any]) -> dict[str, Any]:
+        """Returns the globals with which a task can evaluate the annotations that are texts.
 
-        Returns the names of the latter. Those of the standard library stay, since `ClassVar` changes a dataclass.
+        These are lazy imports, those of a value that could not be pickled, and all others if some function asks.
         """
-        values = function.__globals__
-        annotated = [name for name in facts.annotation_globals if name in values]
-        withheld = [
-            name for name in annotated if not self._annotations.is_standard(annotation_values.as_data(values[name]))
-        ]
-        found |= {name: values[name] for name in annotated}
-        for name in withheld:
-            del found[name]
-        found |= {
-            name: values[name] for name in (*facts.hidden_globals, *_globals_among_defaults(function)) if name in values
-        }
-        return withheld
+        found = {}
+        for one in annotations.values():
+            is_wanted = self.extras.annotation_globals or (type(one) is str and one in self._annotations.refused)
+            for name in annotation_values.names_in(one) if is_wanted or type(one) is str else ():
+                if name in values and (is_wanted or lazy_imports.is_lazy(values[name])):
+                    found[name] = values[name]
+        return {name: value for name, value in found.items() if self._annotations.allows(value)}
 
     def _reduce_class(self, cls: type, reduced: Reduction) -> Reduction:
-        """Returns the reduction of a class that goes by value, with its subclasses if some function asks for them."""
+        """Returns the reduction of a class that goes by value, together with its subclasses and the globals in its
+        annotations if some function asks for them.
+        """
         self.has_classes = True
         self._allow_per_process(vars(cls).values())
         companions: list[object] = []
-        if annotations := self._annotations.of(cls):
-            companions.append(Applied(step("set_early", id, {"__annotations__": annotations}), cls))
-            companions += self._annotations.ahead()
-            if cls.__module__ == "__main__":
-                self._script_scope().annotations.extend(annotations.values())
         if self.extras.subclasses and (subclasses := _subclasses_beside(cls)):
             companions.append(Applied(step("check_order", id, subclasses), cls))
         empty = self._reduce_empty_class(cls, reduced)
-        return class_parts.reduce_class(cls, reduced, self._attributes[id(cls)], empty, companions, self.slots)
+        attributes = self._attributes[id(cls)]
+        annotations = attributes.get("__annotations__", {}) if cls.__module__ == "__main__" else {}
+        if used := self._globals_in_texts(annotations, self._script):
+            companions.append(Applied(step("globals", dict), used))
+            self.slots |= {(SCRIPT, name): value for name, value in used.items()}
+        return class_parts.reduce_class(cls, reduced, attributes, empty, companions, self.slots)
 
     def _reduce_empty_class(self, cls: type, reduced: Reduction) -> Reduction:
         """Returns the reduction that creates a class.
@@ -332,21 +291,18 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if id(value) in self._per_process:
             return standard_objects.PER_PROCESS[kind](value)
         if id(value) in self._annotations.changed_fields:
-            return self._annotations.reduce_field(value, self.proto)
+            return tuple(self._annotations.changed_fields[id(value)].__reduce_ex__(self.proto))
         if kind is ForwardRef:
-            return self._annotations.reduce_reference(value)
+            return annotation_parts.reduce_reference(value)
         if kind is lazy_imports.LAZY_IMPORT:
             self.modules |= lazy_imports.modules_of(value)
             return lazy_imports.reduce(value)
         if kind in annotation_parts.TYPE_DEFINITIONS and not standard_objects.is_importable(value):
-            make, arguments, attributes = self._annotations.reduce_type_definition(value)
-            self._definitions.add(id(value))
-            if ahead := self._annotations.ahead():
-                attributes = Applied(operator.getitem, [ahead, attributes or {}], -1)
-            return self._by_name(value, value.__name__, (make, arguments, attributes))
+            return self._by_name(value, value.__name__, self._annotations.reduce_type_definition(value))
         if issubclass(kind, tuple) and hasattr(kind, "_make") and any(part is self._script for part in value):
             # pydantic's `validate_call` keeps the globals in a named tuple, to evaluate annotations later.
-            return kind._make, ([self._script_scope().pickled if part is self._script else part for part in value],)
+            shared = self._shared_globals(SCRIPT, self.globals_ref.setdefault(id(self._script), {}))
+            return kind._make, ([shared if part is self._script else part for part in value],)
         if kind in copyreg.dispatch_table:
             return None
         if reduced := standard_objects.reduce_plain(value):
@@ -397,88 +353,18 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         this name.
         """
         make, arguments, attributes = reduced
-        self._definitions.add(id(value))
         fill = step("set_attributes", operator.is_)  # a program without Depalma does without them
         if self._is_named(value, name):
             make, fill = step("make_named", make, name), step("fill_named", fill)
         return make, arguments, attributes, None, None, fill
 
-    # ------------------------------------------------------------ the end of the pickle
 
-    def _reduce_rest(self) -> Reduction:
-        """Returns the reduction of the annotations that follow the value, and of the globals that they name."""
-        steps: list[object] = []
-        if entries := self._annotations.rest():
-            steps.append(Applied(step("annotate", id), entries))
-        named, self._annotations.named = self._annotations.named, []
-        if named := [name for name in named if name in self._script and (SCRIPT, name) not in self.slots]:
-            self._script_scope().in_code.extend(named if self.reads_annotations() else ())
-        for scope in self._scopes.values():
-            if values := self._annotation_globals(scope):
-                steps.append(Applied(step("annotation_globals", dict.update), scope.pickled, values))
-        # What is written now may have annotations of its own.
-        return (len, ([*steps, _Rest()],)) if steps else (tuple, ())
-
-    def _annotation_globals(self, scope: _Scope) -> dict[str, object]:
-        """Returns the globals that annotations have named since the last time, as far as they may travel."""
-        names = scope.in_code.copy()
-        scope.in_code.clear()
-        if self.wanted_extras.annotation_globals:
-            names += annotation_values.names_in(scope.annotations)
-            scope.annotations.clear()
-        values = {name: scope.values[name] for name in names if name in scope.values}
-        values = {name: value for name, value in values.items() if self._annotations.may_follow(value, is_global=True)}
-        if values and (owner := owner_of(scope.values)) is not None:
-            self.slots |= {(owner, name): value for name, value in values.items()}
-        return values
-
-    def _script_scope(self) -> _Scope:
-        if id(self._script) not in self._scopes:
-            attributes = self.globals_ref.setdefault(id(self._script), {})  # cloudpickle fills it for a function
-            self._scopes[id(self._script)] = _Scope(self._script, self._shared_globals(SCRIPT, attributes), [], [])
-        return self._scopes[id(self._script)]
-
-    def has(self, leaf: object) -> bool:
-        """Returns whether the pickle has this definition already, or refers to its package."""
-        if id(leaf) in self._definitions:
-            return True
-        package = annotation_parts.package_of(leaf)
-        return package != "__main__" and any(module.partition(".")[0] == package for module in self.modules)
-
-    def reads_annotations(self) -> bool:
-        """Returns whether the code that the pickle has so far may read annotations, or that of its job's function."""
-        extras = self.wanted_extras
-        if extras.annotation_values or extras.modules is None:
-            return extras.annotation_values
-        from depalma.shipping import annotation_readers  # Workers do without it, and without the scan of files.
-
-        if len(self.modules) not in self._modules_read:
-            self._modules_read[len(self.modules)] = annotation_readers.are_among(extras.modules | self.modules)
-        return self._modules_read[len(self.modules)]
-
-    def has_reading_package(self) -> bool:
-        """Returns whether the pickle refers to an installed package that may read annotations."""
-        if self.extras.modules is None:
-            return False
-        from depalma.shipping import annotation_readers
-
-        return annotation_readers.are_installed_among(self.modules)
-
-    def can_have(self, value: object) -> bool:
-        """Returns whether the value can be pickled, by a trial: what a pickler has written cannot be taken back."""
-        if self._is_trial:
-            return True  # The value may lead back to what is being tried.
-        if self._trial is None:
-            self._trial = Pickler(SimpleNamespace(write=id), 5, buffer_callback=lambda _: False)
-            self._trial.reduce_first = self.reduce_first
-            self._trial.extras = Extras(subclasses=self.extras.subclasses, modules=None)
-            self._trial._is_trial = True
-        try:
-            cloudpickle.Pickler.dump(self._trial, value)
-        except Exception:
-            self._trial = None  # It would take the objects that it has begun for complete ones.
-            return False
-        return True
+def _can_be_pickled(reduce_first: Callable[[object], Reduction | None], value: object) -> bool:
+    """Pickles a value for a trial, since what a pickler has written cannot be taken back."""
+    trial = Pickler(SimpleNamespace(write=id), 5, buffer_callback=lambda _: False)
+    trial.reduce_first = reduce_first
+    trial._annotations.can_have = lambda _: False  # Its own annotations get their trials if it is sent.
+    return trial.try_to_dump(value)
 
 
 @lru_cache(maxsize=1024)
@@ -490,11 +376,6 @@ def _reduce_code(code: CodeType, identity: int) -> Reduction:
     """
     make, fields = Pickler.dispatch_table[CodeType](code)
     return make, tuple(code.co_filename if type(one) is str and one == "<dynamic-code>" else one for one in fields)
-
-
-def _is_annotate(function: FunctionType) -> bool:
-    """Returns whether a function computes annotations. It refers to all that they name, and to their whole class."""
-    return function.__name__ == "__annotate__"
 
 
 def owner_of(namespace: dict[str, Any]) -> str | None:

@@ -14,14 +14,6 @@ from depalma.shipping.rebuilding import Source
 
 _GLOBAL_OPERATIONS = ("LOAD_GLOBAL", "STORE_GLOBAL", "DELETE_GLOBAL")
 _CLASS_OPERATIONS = ("LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS")
-#: The functions that also evaluate annotations which are texts.
-EVALUATORS = frozenset({"get_type_hints", "get_annotations"})
-#: The names by which the standard library and attrs hand out annotations, or act on them.
-READERS = EVALUATORS | {
-    "annotationlib", "signature", "getfullargspec", "fields", "fields_dict", "resolve_types", "get_args",
-    "singledispatch", "singledispatchmethod", "__annotations__", "__annotate__", "__dataclass_fields__",
-    "__attrs_attrs__", "__extra_items__", "__value__", "__bound__", "__constraints__", "__default__",
-}  # fmt: skip
 
 
 class CodeFacts(NamedTuple):
@@ -33,7 +25,6 @@ class CodeFacts(NamedTuple):
     names: frozenset[str]  #: of globals, attributes and imports
     lists_subclasses: bool
     reads_annotations: bool
-    evaluates_annotations: bool
 
 
 def nested_code(code: CodeType) -> Iterator[CodeType]:
@@ -80,9 +71,7 @@ def facts_of(code: CodeType) -> CodeFacts:
         annotation_globals=tuple(name for name in dict.fromkeys(in_annotations) if name not in (*named, *hidden)),
         names=names,
         lists_subclasses="__subclasses__" in names,
-        # A special attribute is often given to `getattr` as a text.
-        reads_annotations=not READERS.isdisjoint([*names, *(text for text in texts if text.startswith("__"))]),
-        evaluates_annotations=not EVALUATORS.isdisjoint(names),
+        reads_annotations=not names.isdisjoint({"get_type_hints", "get_annotations"}),
     )
 
 

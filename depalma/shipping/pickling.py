@@ -109,12 +109,12 @@ def dumps(value: object, *, stored: bool = False, into: type[Dump] | None = None
 
 
 def dumps_call(
-    function: object, arguments: object, keywords: object, pickled_function: bytes = b"", into: type[Dump] | None = None
+    function: object, arguments: object, keywords: object, extras: Extras | None = None, into: type[Dump] | None = None
 ) -> bytes:
     """Returns the pickle of a call.
 
-    A `function` of None means the job's own function. That may need more of the arguments' classes, so its pickle is
-    given.
+    A `function` of None means the job's own function, and `extras` are what that function needs of the arguments'
+    classes.
     """
     new_dump = functools.partial(into or Dump, False)
     plain = _dumps_plain((function, arguments, keywords), new_dump())
@@ -123,9 +123,7 @@ def dumps_call(
     if function is None:
         # The definitions in the arguments join those of the function, so that has to be loaded before them.
         function = Applied(step("job_function", types.NoneType))
-    from depalma.shipping import by_value
-
-    return _dumps_by_value((function, arguments, keywords), new_dump, by_value.extras_of(pickled_function))
+    return _dumps_by_value((function, arguments, keywords), new_dump, extras)
 
 
 def _dumps_plain(value: object, dump: Dump) -> bytes | None:
@@ -146,11 +144,17 @@ def _dumps_plain(value: object, dump: Dump) -> bytes | None:
 
 
 def _dumps_by_value(
-    value: object, new_dump: Callable[[], Dump], extras: Extras | None, *, has_sizes: bool = False
+    value: object,
+    new_dump: Callable[[], Dump],
+    extras: Extras | None,
+    *,
+    has_sizes: bool = False,
+    has_failed: bool = False,
 ) -> bytes:
     """Pickles a value with cloudpickle.
 
-    It starts over if the first pass finds that extras, or the sizes of sets with futures, have to be sent too.
+    It starts over if the first pass finds that extras, or the sizes of sets with futures, have to be sent too. It
+    also does if that `has_failed`, since an annotation may have been the cause.
     """
     from depalma.shipping import by_value, versions  # importing cloudpickle takes time, and many programs do without it
 
@@ -160,12 +164,17 @@ def _dumps_by_value(
     pickler.names_files = dump.is_sent
     pickler.reduce_first = dump.reduce_object
     pickler.extras = pickler.wanted_extras = extras or by_value.Extras()
-    pickler.dump(value)
+    again = functools.partial(_dumps_by_value, new_dump=new_dump, has_sizes=has_sizes, has_failed=has_failed)
+    if has_failed:
+        pickler.try_annotations(new_dump().reduce_object)
+        pickler.dump(value)
+    elif not pickler.try_to_dump(value):
+        return again(value, extras=extras, has_failed=True)
     if pickler.wanted_extras != pickler.extras:
-        return _dumps_by_value(value, new_dump, pickler.wanted_extras, has_sizes=has_sizes)
+        return again(value, extras=pickler.wanted_extras)
     if not has_sizes and (sizes := dump.sizes_at_risk(pickler)):
         checked = Applied(step("check_sizes", operator.itemgetter(0)), (value, sizes))
-        return _dumps_by_value(checked, new_dump, extras, has_sizes=True)
+        return again(checked, extras=extras, has_sizes=True)
     dump.modules |= pickler.modules
     dump.has_bytecode |= pickler.has_bytecode
     dump.has_definitions |= pickler.has_bytecode or pickler.has_classes

@@ -76,6 +76,7 @@ def choose(request: tuple[Any, ...], default: Default) -> Default:
 
 
 _CHOOSE = if_loaded(choose)
+_HAS_ANNOTATE = sys.version_info >= (3, 14)
 #: The definitions that were made and are not filled yet, by `id`.
 _unfilled = weakref.WeakValueDictionary[int, object]()
 #: In a worker, by the id of a class: the names of the attributes with which the caller has last sent it.
@@ -214,6 +215,22 @@ def _fill_function(default: Default, source: Source | None, function: FunctionTy
         if fields["__defaults__"] or fields["__kwdefaults__"]:
             load.last_steps.append(partial(_use_originals_as_defaults, load, function))
     default(function, state)
+    if load is not None and _HAS_ANNOTATE and function.__annotations__:
+        function.__annotate__ = _make_annotate(default, function.__annotations__)
+
+
+def _make_annotate(default: Default, annotations: dict[str, Any]) -> Callable[[int], dict[str, Any]]:
+    """Returns an `__annotate__`, which is all that `functools.wraps`, `singledispatch` and `TypedDict` look at."""
+
+    def __annotate__(form: int, /) -> dict[str, Any]:
+        import annotationlib
+
+        if form == annotationlib.Format.VALUE_WITH_FAKE_GLOBALS:
+            raise NotImplementedError
+        is_text = form == annotationlib.Format.STRING
+        return annotationlib.annotations_to_string(annotations) if is_text else dict(annotations)
+
+    return __annotate__
 
 
 def _use_originals_as_defaults(load: Load, function: FunctionType) -> None:
@@ -287,9 +304,7 @@ def _begin_members(default: Default, beginnings: list[tuple[Any, ...]], order: d
 def _set_early(default: Default, attributes: dict[str, Any], cls: type) -> None:
     """Sets attributes before the class is filled, because instances within its other attributes need them."""
     if id(cls) in _unfilled:
-        missing = {
-            name: value for name, value in attributes.items() if name not in vars(cls) or name == "__annotations__"
-        }
+        missing = {name: value for name, value in attributes.items() if name not in vars(cls)}
         class_building.set_attributes(cls, missing)
 
 
@@ -329,6 +344,8 @@ def _fill_class_of_worker(load: Load, class_id: str, cls: type, body: class_buil
     members = body.member_attributes.items()
     changed = {name: value for name, value in members if load.takes(member_slot(class_id, name), is_held=not is_new)}
     class_building.fill(cls, body._replace(attributes=attributes, member_attributes=changed), in_place=not is_new)
+    if _HAS_ANNOTATE and "__annotations__" in attributes:
+        assign("__annotate__", _make_annotate(dict, attributes["__annotations__"]))
     load.last_steps.append(use_originals)
     if body.reducer is not None:
         copyreg.dispatch_table[cls] = body.reducer
@@ -336,42 +353,6 @@ def _fill_class_of_worker(load: Load, class_id: str, cls: type, body: class_buil
         for deleted in (_sent_attributes.get(class_id, set()) - body.attributes.keys()) & held.keys():
             type.__delattr__(cls, deleted)
         _sent_attributes[class_id] = set(body.attributes)
-
-
-# ---------------------------------------------------------------- annotations
-
-
-def _annotate(default: Default, entries: list[tuple[Any, ...]]) -> None:
-    """Completes the annotations of the pickle's definitions, or of those that the worker keeps in their place."""
-    from depalma.shipping import sent_annotations  # Only workers that need it pay for it.
-
-    load = running_load.get()
-
-    def complete() -> None:
-        for target, given, values, sources in entries:
-            held = target if load is None else load.original(target)
-            sources = sources if load is not None and load.joins_script else []
-            sent_annotations.complete(held, given, values, sources, is_call=load is not None and load.role != "stored")
-
-    if load is None:
-        complete()
-    else:
-        load.last_steps.append(complete)
-
-
-def _make_annotate(default: Default, given: dict[str, Any]) -> object:
-    """Returns an `__annotate__` that gives these annotations."""
-    from depalma.shipping import sent_annotations
-
-    return sent_annotations.SentAnnotations(given, [])
-
-
-def _annotation_globals(default: Default, namespace: dict[str, Any], values: dict[str, Any]) -> None:
-    """Brings globals that only annotations name."""
-    if (load := running_load.get()) is None:
-        default(namespace, values)
-    else:
-        _bring_globals(load, namespace, values)
 
 
 _STEPS: dict[str, Callable[..., Any]] = {
@@ -386,13 +367,11 @@ _STEPS: dict[str, Callable[..., Any]] = {
     "fill_named": _fill_named,
     "set_attributes": _set_attributes,
     "fill_function": _fill_function,
+    "make_annotate": _make_annotate,
     "make_class": _make_class,
     "check_order": _check_order,
     "add_members": _add_members,
     "begin_members": _begin_members,
     "set_early": _set_early,
     "fill_class": _fill_class,
-    "annotate": _annotate,
-    "make_annotate": _make_annotate,
-    "annotation_globals": _annotation_globals,
 }

@@ -162,7 +162,10 @@ def _dump(value: object) -> _Parts:
     parts = _Parts()
     pickler = by_value.Pickler(parts, 5)
     try:
-        pickler.dump(value)
+        if not pickler.try_to_dump(value):  # An annotation may be the cause.
+            pickler = by_value.Pickler(parts := _Parts(), 5)
+            pickler.try_annotations()
+            pickler.dump(value)
     except Exception:
         if not by_name:
             raise

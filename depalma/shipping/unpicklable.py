@@ -10,10 +10,10 @@ from functools import partial
 from itertools import islice, product
 from typing import NamedTuple
 
+from depalma.shipping.annotation_parts import FIELDS, fields_of
 from depalma.shipping.class_parts import attributes_of
 from depalma.shipping.code_scan import facts_of
 from depalma.shipping.pickling import FutureArgument
-from depalma.shipping.sent_annotations import FIELDS, fields_of
 from depalma.shipping.standard_objects import PER_PROCESS
 
 _DEPTH = 12
@@ -98,7 +98,7 @@ def _parts(name: str, value: object) -> Iterator[Part]:
         yield from (Part(f"{name}: its base {base.__name__}", base) for base in value.__bases__)
         for attribute, part in attributes_of(value).items():
             if attribute in FIELDS:  # Their types are annotations, which are never to blame.
-                for field, slot in product(fields_of(value, attribute), ("default", "default_factory", "metadata")):
+                for field, slot in product(fields_of(value), ("default", "default_factory", "metadata")):
                     yield Part(f"{name}.{field.name}: its {slot}", getattr(field, slot, None), belongs_to_code=True)
             else:
                 yield Part(f"{name}.{attribute}", part, belongs_to_code=True)

@@ -56,11 +56,6 @@ class UserCode:
             self.look()
         return version
 
-    def files(self) -> OwnFiles:
-        """Returns the files as the last check for edits has found them, after a new one if that is due."""
-        self.version()
-        return self._files
-
     def look(self) -> None:
         """Checks the files for edits, and packs a new bundle if there are any.
 

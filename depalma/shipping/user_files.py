@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 from depalma.common.files import whole_files
 from depalma.model.data.ignore_rules import IgnoreRules
 from depalma.model.text import saved_text
-from depalma.shipping import bundle, code_scan, import_scan, installed
+from depalma.shipping import bundle, import_scan, installed
 from depalma.shipping.sent_loaders import SentLoader
 
 #: Of data files together; the largest are left out.
@@ -69,16 +69,14 @@ class OwnFiles:
         self.origins: dict[str, tuple[str, str]] = {}  #: see `Origins.paths`
         self.left_out: dict[str, str] = {}  #: the reason, by path in the bundle
         self.importable: frozenset[str] = frozenset()  #: top-level names in own directories, if the code computes names
-        self.imported = set(modules)  #: the names that were followed, also those of installed modules
-        self.reads_annotations = False
         self._units: dict[str, object] = {}  #: modules and whole packages, with their `__file__` if they are imported
         self._young: set[str] = set()  #: paths modified so recently that their stamps might miss another edit
         self._watched: dict[str, Stamp | None] = {}  #: the paths whose change makes these files outdated
         self._metadata: dict[str, bytes] = {}
         self._located: dict[str, _Location] = {}
         self._search_path = _search_path()
-        seen: set[str] = set()
-        while new := sorted(self.imported - seen):
+        self._wanted, seen = set(modules), set[str]()
+        while new := sorted(self._wanted - seen):
             seen.update(new)
             for name in new:
                 self._follow(name)
@@ -129,7 +127,7 @@ class OwnFiles:
         for part in name.split("."):
             if part.endswith("*"):
                 near = self._names_in(self._own_directories() if directories is None else directories)
-                self.imported.update(prefix + one for one in near if one.startswith(part[:-1]))
+                self._wanted.update(prefix + one for one in near if one.startswith(part[:-1]))
                 return
             file, origin, directories = self._locate(prefix + part, directories)
             if file:
@@ -246,8 +244,7 @@ class OwnFiles:
         # The stamp of a file that was just modified may miss a further edit, so the cache is bypassed.
         read = _mentions.__wrapped__ if path in self._young else _mentions
         mentions = read(path, stamp, target.rpartition("/")[0].replace("/", "."))
-        self.imported.update(mentions.modules)
-        self.reads_annotations |= mentions.reads_annotations
+        self._wanted.update(mentions.modules)
         for name in mentions.distributions:
             self._metadata.update(installed.metadata_of(name))
 
@@ -267,7 +264,6 @@ class _Mentions(NamedTuple):
 
     modules: Iterable[str] = ()
     distributions: Iterable[str] = ()  #: whose version it may ask for
-    reads_annotations: bool = False
 
 
 @lru_cache(maxsize=20_000)
@@ -285,8 +281,7 @@ def _mentions(path: str, stamp: Stamp, package: str) -> _Mentions:
     if "importlib" in source and "metadata" in source:
         asked = re.findall(r"""(?:version|metadata|distribution)\(\s*["']([\w.-]+)["']""", source)
         distributions = {*asked, package.partition(".")[0]} - {"", "depalma"}
-    reads_annotations = any(word in source and re.search(rf"\b{word}\b", source) for word in code_scan.READERS)
-    return _Mentions(import_scan.in_source(source, package), distributions, reads_annotations)
+    return _Mentions(import_scan.in_source(source, package), distributions)
 
 
 @lru_cache(maxsize=256)

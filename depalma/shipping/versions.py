@@ -94,9 +94,14 @@ def _quick_version(name: str, value: object) -> bytes | None:
     if type(value) is FunctionType and (owner := by_value.owner_of(value.__globals__)) is not None:
         parts = value.__defaults__, value.__kwdefaults__, value.__closure__, vars(value)
         if not any(parts):
-            return b"%x %a" % (_digest_of_code(value.__code__), owner)
+            annotations = getattr(getattr(value, "__annotate__", None), "__code__", None)
+            return b"%x %x %a" % (
+                _digest_of_code(value.__code__),
+                _digest_of_code(annotations) if annotations else 0,
+                owner,
+            )
     # Each call with a dataclass brings a dozen special attributes, which programs replace but do not change in place.
-    is_special = name.startswith("__") and name.endswith("__")
+    is_special = name.startswith("__") and name.endswith("__") and name != "__annotations__"  # That may be a new dict.
     return b"at %x" % id(value) if is_special else None
 
 

@@ -46,7 +46,7 @@ def call_text(data: bytes, *, outermost: bool = True) -> str:
     memo: dict[int, Any] = {}
     try:
         for operation, value, _ in islice(pickletools.genops(io.BytesIO(data)), _MAX_OPERATIONS):
-            if operation.name == "STOP" or _is_whole_call(stacks):
+            if operation.name == "STOP":
                 call = stacks[0][-1]
                 if outermost and call.opening == "assemble(":
                     return call_text(_without_attachments(call.items[0].items), outermost=False)
@@ -56,23 +56,8 @@ def call_text(data: bytes, *, outermost: bool = True) -> str:
             _step(stacks, memo, operation, value)
     except (ValueError, LookupError, AttributeError, TypeError, DeprecationWarning):
         pass
-    if stacks and _is_by_value(stacks[0]):
-        del stacks[0][0]
     read = [item for stack in stacks for item in stack if not isinstance(item, _Node) or item.items or not item.closing]
     return shortened(_text(_Node("", "", [*read[1:], _Node("…")])))
-
-
-def _is_by_value(stack: list[Any]) -> bool:
-    """Returns whether the pickle is `getitem((call, annotations), 0)`, as shipping/by_value.py writes it."""
-    return bool(stack) and isinstance(stack[0], _Node) and stack[0].opening == "getitem"
-
-
-def _is_whole_call(stacks: list[list[Any]]) -> bool:
-    """Returns whether only the annotations of such a pickle are left to read."""
-    match stacks[0]:
-        case [_Node("getitem"), _Node("(", ")", [_, _Node("("), _Node("{")])]:
-            return True
-    return False
 
 
 def _without_attachments(pieces: list[Any]) -> bytes:

@@ -174,11 +174,6 @@ class Schedule:
     limits: Limits | None = None
 
 
-def check_without_reading_first():
-    """The worker gets these classes with texts, and must not keep those for the checks that follow."""
-    return Settings().mode, Schedule().limits
-
-
 def check_fields():
     return [repr(field.type) for field in (*dataclasses.fields(Settings), *attrs.fields(Schedule))]
 
@@ -197,9 +192,7 @@ def check_library_that_reads():
 
 
 def check_source_of_what_is_not_defined():
-    return [
-        annotationlib.get_annotations(one, format=annotationlib.Format.STRING) for one in (Optimizer.scaled, Optimizer)
-    ]
+    return annotationlib.get_annotations(Optimizer.scaled, format=annotationlib.Format.STRING)["by"]
 
 
 def check_aliases_and_bounds():

@@ -1,4 +1,4 @@
-"""Annotations never refuse a call and bring no data, and a lazy import stays lazy.
+"""Annotations never refuse a call and bring nothing that they do not name, and a lazy import stays lazy.
 
 What tasks see of them is compared with a process pool by `tests/system/scripts/newer_constructs.py`.
 """
@@ -31,17 +31,18 @@ CONNECTION = (one for one in ())
 class Service:
     def log_in(self):
         return KEY
+class Unsendable:
+    def read(self):
+        return CONNECTION
 """
 SECRET = b"open-sesame"
 ANNOTATIONS = [
-    "Annotated[int, KEY]",
-    "Annotated[int, [f'Bearer {KEY}']]",
     "Annotated[int, LOCK, CONNECTION]",
-    "Literal[KEY]",
-    "list[Service | None]",
+    "'Annotated[int, CONNECTION]'",
+    "list[Unsendable | None]",
     "Undefined",
-    "Undefined[KEY, Annotated[int, KEY, LOCK]] | Service",
-    "list[Undefined | Literal[KEY]]",
+    "Undefined[CONNECTION] | int",
+    "sent | None",
     "Later | None",
 ]
 #: Each defines `sent`, with an annotation in the place of `ANNOTATION`.
@@ -86,72 +87,36 @@ def pickled(value: object) -> bytes:
 
 
 @pytest.mark.parametrize("holder", HOLDERS)
-def test_what_only_an_annotation_names_is_in_no_call_and_no_result(script: Script, holder: str) -> None:
+def test_no_annotation_refuses_a_call_or_result_or_brings_the_other_globals(script: Script, holder: str) -> None:
     for annotation in ANNOTATIONS:
-        names = script(HOLDERS[holder].replace("ANNOTATION", annotation) + "\nclass Later(Service): ...")
+        source = HOLDERS[holder].replace("ANNOTATION", annotation)
+        names = script(f"{source}\nclass Later: ...\ndef read(): return typing.get_type_hints(sent)")
         sent = names["sent"]
         # A lambda has the result go by value outside a worker too.
-        for data in (pickled(sent), functions.pack_call(None, (sent,), {}), results.dumps((sent, lambda: 1))):
+        result = results.dumps((sent, lambda: 1))
+        for data in (pickled(sent), pickled(names["read"]), functions.pack_call(None, (sent,), {}), result):
             assert SECRET not in data, annotation
-            assert b" at 0x" not in data, annotation
-            assert b"__annotationlib_name" not in data, annotation
             pickle.loads(data)
-        assert SECRET in pickled((sent, names["Later"]))
-
-
-@pytest.mark.parametrize("holder", HOLDERS)
-def test_no_annotation_refuses_code_that_reads_them(script: Script, holder: str) -> None:
-    for annotation in ("Annotated[int, LOCK, CONNECTION]", "Undefined[CONNECTION]", "'Annotated[int, CONNECTION]'"):
-        source = HOLDERS[holder].replace("ANNOTATION", annotation)
-        data = pickled(script(f"{source}\ndef read(): return typing.get_type_hints(sent)")["read"])
-        assert SECRET not in data, annotation
-        pickle.loads(data)
+        assert SECRET in pickled((sent, names["Service"]))
 
 
 def test_the_bound_of_an_older_type_variable_is_an_annotation_too(script: Script) -> None:
-    names = script("T = TypeVar('T', bound=Service, default=Annotated[int, CONNECTION], covariant=True)")
-    assert SECRET not in pickled(names["T"])
+    names = script("T = TypeVar('T', bound=Unsendable, default=int, covariant=True)")
     data = pickled(names.pop("T"))
     copy = pickle.loads(data)
-    assert (copy.__bound__.__forward_arg__, copy.__covariant__) == ("Service", True)
+    assert (copy.__bound__.__forward_arg__, copy.__default__, copy.__covariant__) == ("Unsendable", int, True)
 
 
-def test_a_value_follows_if_the_pickle_has_it_anyway_and_else_its_text(script: Script) -> None:
+def test_an_annotation_is_its_value_if_that_can_be_sent_and_else_its_text(script: Script) -> None:
     names = script("""
         class Known: ...
         def make():
-            def sent(a: list[int], b: Known | None, c: Service, d: Undefined[int], e: Annotated[int, KEY]): ...
+            def sent(a: list[int], b: Known | None, c: Unsendable, d: Undefined[int], e: Annotated[int, LOCK]): ...
             return sent
     """)
-    copy, known = pickle.loads(pickled((names["make"](), names["Known"])))
-    texts = {"c": "Service", "d": "Undefined[int]", "e": "Annotated[int, KEY]"}
-    assert copy.__annotations__ == {"a": list[int], "b": known | None, **texts}
-
-
-@pytest.mark.parametrize(
-    ("source", "is_reader"),
-    [
-        ("def call(x): return x", False),
-        ("import numpy\ndef call(x): return numpy.ones(x), attrs.asdict(x)", False),
-        ("from plain import call", False),
-        ("def call(x): return dataclasses.fields(x)", True),
-        ("def call(x): return inspect.signature(x)", True),
-        ("def call(x):\n import msgspec\n return msgspec.convert({}, x)", True),
-        ("from msgspec import convert as call", True),
-        ("from reading import call", True),
-        ("from importing import call", True),
-    ],
-)
-def test_values_follow_for_code_that_reads_annotations(
-    script: Script, tmp_path: Path, source: str, is_reader: bool
-) -> None:
-    (tmp_path / "plain.py").write_text("def call(x): return x")
-    (tmp_path / "reading.py").write_text("def call(x): return x.__annotations__")
-    (tmp_path / "importing.py").write_text("def call(x):\n import msgspec")
-    names = script(f"{source}\n@dataclasses.dataclass\nclass Config:\n x: Annotated[int, KEY]")
-    call, config = names["call"], names["Config"]
-    assert (SECRET in functions.pack_call(call, (config,), {})) is is_reader
-    assert (SECRET in functions.pack_call(None, (config,), {}, functions.dumps(call))) is is_reader
+    copy = pickle.loads(pickled(names["make"]()))
+    texts = {"c": "Unsendable", "d": "Undefined[int]", "e": "Annotated[int, LOCK]"}
+    assert copy.__annotations__ == {"a": list[int], "b": names["Known"] | None, **texts}
 
 
 def test_a_refusal_does_not_blame_an_annotation(script: Script) -> None:
