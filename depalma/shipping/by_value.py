@@ -70,7 +70,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self.slots: dict[Slot, object] = {}  #: the globals and class attributes that the pickle has
         self.extras = Extras()  #: those that are sent
         self.wanted_extras = Extras()
-        self.names_files = True  #: False for a fingerprint
+        self.names_places = True  #: files and addresses; a fingerprint leaves them out
         #: May give the reduction of any object that is no function, class or module.
         self.reduce_first: Callable[[object], Reduction | None] = lambda _: None
         self._script = vars(sys.modules["__main__"])
@@ -191,7 +191,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             named = dict.fromkeys(facts.named_globals, MISSING) | fields["__globals__"]
             self.slots |= {(owner, name): value for name, value in named.items()}
         source = code_scan.source_of(code, code.co_filename)
-        fill = step("fill_function", fill, source if self.names_files or source is None else source[1:])
+        fill = step("fill_function", fill, source if self.names_places or source is None else source[1:])
         if self._is_named(function, function.__qualname__):
             make, fill = step("make_named", make, function.__qualname__), step("fill_named", fill)
         return make, (code, namespace, name, defaults, closure), state, None, None, fill
@@ -199,7 +199,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     def _shared_globals(self, owner: str, attributes: dict[str, Any]) -> Applied:
         """Returns the one object that stands for an owner's globals in this pickle, which its functions share."""
         if owner not in self._globals:
-            self._globals[owner] = Applied(step("namespace", dict, owner), attributes)
+            name = owner if self.names_places else owner.partition(" at ")[0]
+            self._globals[owner] = Applied(step("namespace", dict, name), attributes)
         return self._globals[owner]
 
     def _amend_globals(self, function: FunctionType, facts: code_scan.CodeFacts, fields: dict[str, Any]) -> None:

@@ -71,6 +71,7 @@ def reduce_class(
         del default_attributes[name]
     default_attributes |= {name: attributes[name] for name in default_attributes if name in attributes}
 
+    default_attributes.get("_abc_impl", []).sort(key=lambda one: one.__qualname__)  # They come out of a set.
     body = Body(
         attributes=attributes,
         member_attributes={name: vars(member) for name, member in _members(cls).items()},

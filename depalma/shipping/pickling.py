@@ -161,7 +161,7 @@ def _dumps_by_value(
     dump = new_dump()
     pickler = by_value.Pickler(dump, PROTOCOL, buffer_callback=dump.stays_inside)
     dump.prepare(pickler)
-    pickler.names_files = dump.is_sent
+    pickler.names_places = dump.is_sent
     pickler.reduce_first = dump.reduce_object
     pickler.extras = pickler.wanted_extras = extras or by_value.Extras()
     again = functools.partial(_dumps_by_value, new_dump=new_dump, has_sizes=has_sizes, has_failed=has_failed)

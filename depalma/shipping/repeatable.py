@@ -10,7 +10,7 @@ from collections import Counter
 from contextvars import ContextVar
 from types import FunctionType
 
-from depalma.shipping import script, script_classes
+from depalma.shipping import script, script_classes, standard_objects
 
 #: While a pickle for `reuse` is written: the keys of its futures, which count down from -1 in each call.
 future_keys: ContextVar[dict[object, int] | None] = ContextVar("future_keys", default=None)
@@ -36,11 +36,10 @@ def give_id(cls: type) -> None:
     other members, is another one for a worker. The classes at the top of a script get such an id without `reuse` too,
     since a later call may have it. Those that tasks make do not: two workers would give different classes one id.
     """
-    is_of_script, is_local = cls.__module__ == "__main__", "<locals>" in cls.__qualname__
     if future_keys.get() is None:
-        is_due = is_of_script and not is_local and not script.is_in_worker()
+        is_due = cls.__module__ == "__main__" and "<locals>" not in cls.__qualname__ and not script.is_in_worker()
     else:
-        is_due = is_of_script or is_local
+        is_due = cls.__module__ != "builtins" and not standard_objects.is_importable(cls)
     if not is_due or script_classes.is_tracked(cls):
         return
     members = [(name, _shape_of(value)) for name, value in vars(cls).items() if name not in _UNSTEADY]

@@ -20,6 +20,7 @@ from depalma.shipping.stored_value import StoredValue
 
 PROGRAM = """
 import abc, collections.abc, dataclasses, datetime, enum, json, pathlib, typing
+import attrs
 from depalma.client.functions import Initializer, dumps, pack_call
 from depalma.model.data.fingerprints import fingerprint_in
 from depalma.shipping.stored_value import StoredValue
@@ -52,6 +53,20 @@ class Setting:
     tags: frozenset = frozenset(WORDS)
     loss: typing.Callable = json.dumps
 
+@attrs.define
+class Layer:
+    size: int
+    below: Layer | None = None
+
+T = typing.TypeVar("T")
+
+@dataclasses.dataclass
+class Box(typing.Generic[T]):
+    inner: Box[T] | Undefined
+
+for kind in (list, tuple, str, bytes):
+    Model.register(kind)
+
 class Colour(enum.Enum):
     RED, GREEN, BLUE, BLACK = range(4)
 
@@ -78,6 +93,9 @@ pack_call(None, (Setting("sent before, without reuse"),), {})
 
 values = {
     "an abstract class": Model,
+    "a class of attrs": Layer(1),
+    "a generic class": Box(1),
+    "a stored generic class": StoredValue(dumps(Box(NUMBERS), stored=True), "Box"),
     "a TypedDict": Row,
     "a Protocol": Sized,
     "a set of texts": set(WORDS),
