@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
 from depalma.client import functions
@@ -48,7 +49,7 @@ def _needs_setup(target: Any, method: object, *, is_mapped: bool) -> bool:
     """Returns whether the `setup` of an object is one that Depalma calls. `is_mapped`: it is the function of a map."""
     import inspect  # It is slow to import, and few calls get here.
 
-    if not is_mapped and (method == target.setup or any(map(_declares_hook, type(target).__mro__))):
+    if not is_mapped and (method == target.setup or any(map(_calls_it_itself, type(target).__mro__))):
         return False
     try:
         inspect.signature(target.setup).bind()
@@ -59,11 +60,18 @@ def _needs_setup(target: Any, method: object, *, is_mapped: bool) -> bool:
     return not inspect.iscoroutinefunction(target.setup)
 
 
-def _declares_hook(cls: type) -> bool:
-    """Returns whether a class of an installed library has a `setup`, which that library then calls itself."""
-    if "setup" not in vars(cls) or cls.__module__ in ("__main__", "__mp_main__"):
-        return False
-    return not installed.may_be_own(cls.__module__)
+def _calls_it_itself(cls: type) -> bool:
+    """Returns whether `setup` is a hook that a class of an installed library declares, or another method names it."""
+    import inspect
+
+    from depalma.shipping.code_scan import nested_code
+
+    if cls.__module__ not in ("__main__", "__mp_main__") and not installed.may_be_own(cls.__module__):
+        return "setup" in vars(cls)
+    others: Any = (one.fget if type(one) is property else one for name, one in vars(cls).items() if name != "setup")
+    methods = (inspect.unwrap(one) for one in others if type(one) in (FunctionType, classmethod, staticmethod))
+    codes = (code for one in methods if isinstance(one, FunctionType) for code in nested_code(one.__code__))
+    return any("setup" in code.co_names for code in codes)
 
 
 def _digest(pickled: bytes) -> bytes:

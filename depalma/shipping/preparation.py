@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from types import MethodType
-from typing import Any, Literal, NamedTuple
+from typing import Any, NamedTuple
 
 from depalma.shipping import coroutines
 from depalma.shipping.exception_parts import message_of, name_of
@@ -18,8 +18,8 @@ class SetUpObject(NamedTuple):
 
     key: object
     value: object
-    #: whether `setup` has added an attribute, has only changed those that were there, or has left the object as it was
-    effect: Literal["added", "changed", "none"]
+    #: "added" if `setup` has added an attribute, "none" if it has left the object as it was, or else what it has done
+    effect: str
 
 
 #: Set by the worker, which has to know when a preparation of this name begins, and how it ends.

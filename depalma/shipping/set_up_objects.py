@@ -14,6 +14,8 @@ from typing import Any
 from depalma.shipping import loaded_functions, preparation
 from depalma.shipping.preparation import SetUpObject, object_of
 
+_CONTAINERS = (list, dict, set, tuple)
+
 
 class AfterSetup:
     """Calls a function on the worker's copy of its object."""
@@ -31,9 +33,8 @@ class AfterSetup:
         self.name = name  #: equal for equal objects
         self.sources = sources  #: the futures in the object that its name does not cover; here they are values
         self.attributes = attributes  #: those that the object has in the caller
-        self.is_mapped = (
-            is_mapped  #: the object itself is the function of a map, which always gets the one that is set up
-        )
+        #: The object itself is the function of a map, which always gets the one that is set up.
+        self.is_mapped = is_mapped
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         """Errors: those of `setup` and the function; RuntimeError if `setup` may have undone the caller's changes."""
@@ -46,9 +47,9 @@ class AfterSetup:
         if kept.effect == "none":  # The program may have set it up itself, and then counts on a copy for each call.
             return self.function(*args, **kwargs)
         raise RuntimeError(
-            f"{type(kept.value).__name__}.setup has changed the object but added no attribute, so it may have undone "
-            "what your program did after calling it. To send the object as it is, submit a function that calls it, "
-            "such as a lambda. To have it set up, let setup assign an attribute that is missing or None"
+            f"{type(kept.value).__name__}.setup has {kept.effect}, so it may have undone what your program did after "
+            "calling it. To have the object set up, let setup assign attributes that are missing, None or empty, and "
+            "replace no others. To send it as it is, submit a function that calls it, such as a lambda"
         )
 
     @cached_property
@@ -62,24 +63,34 @@ class AfterSetup:
             loaded_functions.forget(lambda function: isinstance(function, AfterSetup) and function is not self)
             preparation.release()
         target: Any = object_of(self.function)[0]
-        arrived, before = attributes_of(target), _digest(target)
+        arrived, values, before = attributes_of(target), _values_of(target), _digest(target)
         preparation.run(f"{type(target).__name__}.setup", target.setup)
-        added = attributes_of(target) - arrived
-        if added.difference(self.attributes):  # So the caller has not set it up.
-            preparation.set_up = SetUpObject(self._key, target, "added")
+        added, now = attributes_of(target) - arrived, _values_of(target)
+        # A flag such as `is_loaded`, or the `training` of PyTorch, says nothing of who has set the object up.
+        assigned = (name for name, old in values.items() if type(old) is not bool and now.get(name) is not old)
+        if replaced := [name for name in assigned if _digest(values[name]) != _digest(now.get(name))]:
+            effect = f"replaced {' and '.join(replaced)}"
+        elif added.difference(self.attributes):  # So the caller has not set it up.
+            effect = "added"
         elif _digest(target) == before:  # What it has added, if anything, is left out of the object's pickle.
-            preparation.set_up = SetUpObject(self._key, target, "added" if added else "none")
+            effect = "added" if added else "none"
         else:
-            preparation.set_up = SetUpObject(self._key, target, "changed")
+            effect = "changed the object without adding an attribute"
+        preparation.set_up = SetUpObject(self._key, target, effect)
+
+
+def _values_of(value: object) -> dict[str, object]:
+    """Returns an object's own attributes that are neither None nor empty, without evaluating any property."""
+    state: Any = object.__getstate__(value)  # With `__slots__`, it is a pair of dicts.
+    own = {name: one for part in (state if type(state) is tuple else [state]) for name, one in (part or {}).items()}
+    return {name: one for name, one in own.items() if one is not None and (type(one) not in _CONTAINERS or one)}
 
 
 def attributes_of(value: object) -> set[str]:
-    """Returns the names of an object's own attributes that are not None, without evaluating any property."""
-    state: Any = object.__getstate__(value)  # With `__slots__`, it is a pair of dicts.
-    own = {name: one for part in (state if type(state) is tuple else [state]) for name, one in (part or {}).items()}
+    """Returns the names of the attributes that an object has set."""
     # Some classes store attributes elsewhere, as a PyTorch module does with its layers.
-    elsewhere = set(dir(value)).difference(dir(type(value)), own)
-    return elsewhere | {name for name, one in own.items() if one is not None}
+    elsewhere = set(dir(value)).difference(dir(type(value)), getattr(value, "__dict__", ()))
+    return elsewhere | _values_of(value).keys()
 
 
 def _bound_to(target: Any, function: Callable[..., Any]) -> Callable[..., Any]:

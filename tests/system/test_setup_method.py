@@ -221,9 +221,56 @@ def test_an_object_that_the_program_has_set_up_is_as_in_any_pool_or_refused(runn
     assert [runner.submit(simulation.run).result(60) for _ in range(3)] == [2, 2, 2]
     simulation.place = 10
     for _ in range(2):
-        with pytest.raises(RuntimeError, match=r"Simulation\.setup has changed the object but added no attribute"):
+        with pytest.raises(RuntimeError, match=r"Simulation\.setup has replaced place,"):
             runner.submit(simulation.run).result(60)
     assert runner.submit(lambda: simulation.run()).result(60) == 12
+
+
+def test_a_setup_that_its_own_class_calls_is_left_to_that(runner: Any) -> None:
+    class Experiment:
+        def __init__(self) -> None:
+            self.losses: list[float] = []
+
+        def setup(self) -> None:
+            self.weight = 0.0
+
+        def run(self, rate: float) -> int:
+            self.setup()
+            self.losses.append(self.weight + rate)
+            return len(self.losses)
+
+    experiment = Experiment()
+    assert [runner.submit(experiment.run, 0.1).result(60) for _ in range(3)] == [1, 1, 1]
+
+
+def test_a_setup_may_fill_what_is_empty_but_not_replace_or_only_change_a_value(client: Client) -> None:
+    class Model:
+        def __init__(self) -> None:
+            self.parts: list[int] = []
+            self.is_loaded = False
+
+        def setup(self) -> None:
+            self.parts.append(1)
+            self.is_loaded, self.rate, self.lock = True, 0.1, threading.Lock()
+
+        def run(self) -> tuple[list[int], float]:
+            return self.parts, self.rate
+
+    model = Model()
+    assert [client.submit(model.run).result(60) for _ in range(2)] == [([1], 0.1)] * 2
+    model.setup()
+    model.rate, model.lock = 0.9, None
+    with pytest.raises(RuntimeError, match="has replaced rate,"):
+        client.submit(model.run).result(60)
+
+    class Growing(Model):
+        def setup(self) -> None:
+            self.parts.append(1)
+
+    growing = Growing()
+    growing.setup()
+    with pytest.raises(RuntimeError, match="has changed the object without adding an attribute"):
+        client.submit(growing.run).result(60)
 
 
 def test_an_attribute_that_stays_at_home_is_made_again_but_hides_no_undone_change(client: Client) -> None:
@@ -243,7 +290,7 @@ def test_an_attribute_that_stays_at_home_is_made_again_but_hides_no_undone_chang
     model.setup()
     assert [client.submit(model.run).result(60) for _ in range(2)] == [False, False]
     model.place = 5
-    with pytest.raises(RuntimeError, match="added no attribute"):
+    with pytest.raises(RuntimeError, match="has replaced place,"):
         client.submit(model.run).result(60)
 
 
