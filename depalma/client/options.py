@@ -64,7 +64,7 @@ class JobOptions(ChangeOptions, total=False):
     tags: Sequence[str]
     """Words by which jobs can be found, limited and accounted for. Default: none."""
     env: Mapping[str, str]
-    """Further environment variables. Their values are shown to nobody. Default: none."""
+    """Further environment variables. No view shows their values, but `run_here` gets them. Default: none."""
     mail_type: str | Sequence[str]
     """The events at which mail is sent, as in Slurm, such as `["end", "fail"]` or `"end,fail"`. Default: none."""
     mail_user: str | Sequence[str]

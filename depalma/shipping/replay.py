@@ -6,11 +6,11 @@ import asyncio
 import os
 import sys
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, chdir, contextmanager, suppress
 from contextvars import ContextVar
 from importlib.util import module_from_spec
-from typing import Any
+from typing import Any, NamedTuple
 
 from depalma.model.software.function_names import find
 from depalma.shipping import (
@@ -36,18 +36,36 @@ _WITH_STATE = (
 _one_at_a_time = threading.RLock()
 
 
-def run(task: str, root: str, bundles: Sequence[str], function: str | bytes, argument: bytes, sources: bytes) -> Any:
+class Call(NamedTuple):
+    """A downloaded call."""
+
+    bundles: Sequence[str]  #: their unpacked directories
+    function: str | bytes  #: the name or the pickle of the job's function
+    argument: bytes
+    sources: bytes  #: the table of `source_results.py`
+    directory: str
+    variables: Mapping[str, str | None]  #: None removes one
+
+
+def run(task: str, root: str, call: Call) -> Any:
     """Calls a task's function, and returns a copy of its value as a result gives it. Errors: what the call raises.
 
-    `root` has the attachments as an agent's directory does, and `bundles` are unpacked. `function` is the name or the
-    pickle of the job's function, and `sources` is the table of `source_results.py`.
+    `root` has the attachments as an agent's directory does.
     """
+    bundles, function, argument, sources, directory, variables = call
 
     def job_function() -> Any:
         return find(function) if isinstance(function, str) else loaded_functions.function_of(function, task)
 
     # `when_back` ends last, when the classes and modules are the caller's again.
-    with _one_at_a_time, ExitStack() as when_back, _as_new_worker(), _sent_modules(bundles), _without_event_loop():
+    with (
+        _one_at_a_time,
+        ExitStack() as when_back,
+        chdir(directory),
+        _as_new_worker(variables),
+        _sent_modules(bundles),
+        _without_event_loop(),
+    ):
         source_lines.replayed_task = task
         loading.enter(root, ())
         source_results.begin_task(sources)
@@ -76,8 +94,8 @@ def _give_own_class(error: Exception) -> None:
 
 
 @contextmanager
-def _as_new_worker() -> Iterator[None]:
-    """Gives the process an empty script and classes of its own, and then restores all that a worker would keep."""
+def _as_new_worker(variables: Mapping[str, str | None]) -> Iterator[None]:
+    """Gives the process these variables, an empty script and classes of its own, and then restores what it had."""
     sys.modules.setdefault("__mp_main__", sys.modules["__main__"])  # as `multiprocessing` does, maybe in the call
     with ExitStack() as restore:
         for module in _WITH_STATE:
@@ -85,8 +103,17 @@ def _as_new_worker() -> Iterator[None]:
         restore.enter_context(_replaced(sys.modules, {name: sys.modules[name] for name in ("__main__", "__mp_main__")}))
         main_module.install()
         restore.callback(script_classes.copies.reset, script_classes.copies.set({}))
-        restore.enter_context(chdir(os.curdir))
+        restore.callback(_set_variables, {name: os.environ.get(name) for name in variables})
+        _set_variables(variables)
         yield
+
+
+def _set_variables(variables: Mapping[str, str | None]) -> None:
+    for name, value in variables.items():
+        if value is None:
+            os.environ.pop(name, None)
+        else:
+            os.environ[name] = value
 
 
 def _first_state(module: Any) -> dict[str, Any]:

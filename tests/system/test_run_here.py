@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 
+import depalma
 from depalma import AsyncClient, Client, DepalmaError, HostMismatch, LocalCluster, Rejected
 from depalma.client import functions
 from tests.system.one_master import small_cluster  # noqa: F401
@@ -34,7 +35,7 @@ def run(environment: dict[str, str], tmp_path: Path) -> Run:
             (folder / f"{name}.py").write_text(text)
         command = [sys.executable, "-B", "main.py"]
         done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=100)
-        assert (done.returncode, done.stderr) == (0, "")
+        assert (done.returncode, done.stderr) == (0, ""), done.stdout + done.stderr
         return done.stdout
 
     return run
@@ -58,7 +59,7 @@ def test_the_call_has_what_was_submitted_and_the_session_keeps_its_own(run: Run)
             seen.append(box)
             Box.limit -= 1
             depalma.report(size=box.size)
-            if not depalma.should_stop() and "DEPALMA_JOB_ID" not in os.environ: depalma.checkpoint()
+            if not depalma.should_stop() and "DEPALMA_HOST" not in os.environ: depalma.checkpoint()
             if box.size > Box.limit: raise Quota(factor, len(seen), Box.limit)
             if box.size < 0: helpers.refuse()
             return pickle.loads(pickle.dumps(box.grown()))
@@ -84,6 +85,84 @@ def test_the_call_has_what_was_submitted_and_the_session_keeps_its_own(run: Run)
         """,
         helpers="OFFSET = 1\nclass Refused(Exception): pass\ndef refuse(): raise Refused\n",
     )
+
+
+def test_a_call_has_a_scratch_directory_with_the_files_and_variables_of_its_job(run: Run) -> None:
+    run(
+        """
+        import shutil, helpers
+        from pathlib import Path
+
+        def work(_):
+            names = "MODE", "DEPALMA_JOB_ID", "DEPALMA_TASK_INDEX", "DEPALMA_ATTEMPT", "DEPALMA_CPUS"
+            found = sorted(map(str, Path().rglob("*.txt"))), Path("in.txt").read_text(), *map(os.getenv, names)
+            found += (os.path.samefile(os.getenv("DEPALMA_SCRATCH", "/"), "."),)
+            shutil.rmtree("results", ignore_errors=True)
+            Path("out.txt").write_text("the call's")
+            raise ValueError(found, os.getcwd())
+
+        def beside_module(_): Path(helpers.__file__).with_name("out.txt").write_text("the call's")
+
+        sys.stderr = sys.stdout  # The jobs say that they have left files, and that one is sealed.
+        os.mkdir("results")
+        mine = [Path(name) for name in ("in.txt", "out.txt", "results/old.txt")]
+        for file in mine: file.write_text("then")
+        project = {"project": ".", "python": sys.executable}
+        jobs = [
+            client.map(work, [0, 1], inputs=["in.txt"], env={"MODE": "job"}, **more).wait()
+            for more in ({}, {"reuse": True}, {"outputs": ["results"], **project})
+        ]
+        in_project = client.map(beside_module, [0], **project).wait()
+        for file in mine: file.write_text("now")
+        os.environ["MODE"] = "mine"
+        before = os.getcwd(), dict(os.environ)
+        for job in jobs:
+            with pytest.raises(ValueError) as caught: job[1].run_here()
+            found, directory = caught.value.args
+            assert found == job[1].exception().args[0], (found, job[1].exception())
+            assert (os.getcwd(), dict(os.environ), os.path.exists(directory)) == (*before, False)
+        in_project[0].run_here()
+        assert [file.read_text() for file in mine] == ["now"] * 3
+        """,
+        helpers="",
+    )
+
+
+def test_a_call_of_the_users_directory_runs_only_there(run: Run) -> None:
+    run(
+        """
+        os.mkdir("shared")
+        os.chdir("shared")
+        shared = os.getcwd()
+        os.environ["MODE"] = "then"
+        def look(): return os.getcwd(), os.getenv("MODE")
+        with client.executor() as executor: future = executor.submit(look)
+        del os.environ["MODE"]
+        os.chdir("..")
+        assert future.result() == future.run_here() == (shared, "then")
+        assert look() == (os.path.dirname(shared), None)
+        os.rename("shared", "moved")
+        with pytest.raises(depalma.HostMismatch, match=shared): future.run_here()
+        os.mkdir("shared")  # An equal path is not enough, as for a host.
+        with pytest.raises(depalma.HostMismatch, match=shared): future.run_here()
+        """
+    )
+
+
+def test_a_call_does_not_act_as_a_task_even_inside_one(client: Client) -> None:
+    def act() -> None:
+        depalma.report(loss=1)
+        depalma.checkpoint()  # In a task of these jobs it raises.
+
+    def outer() -> list[str]:
+        with Client() as inner:
+            future = inner.submit(act)
+            assert "no checkpoint directory" in str(future.exception(60))
+            before = set(os.listdir(os.environ["DEPALMA_REPORT_DIR"]))
+            future.run_here()
+            return [name for name in set(os.listdir(os.environ["DEPALMA_REPORT_DIR"])) - before if "report" in name]
+
+    assert client.submit(outer).result(60) == []
 
 
 @pytest.mark.long

@@ -204,6 +204,13 @@ class StoredCall(Struct, frozen=True):
     code: tuple[str, ...]  #: the blobs with its user's modules
     data: tuple[str, ...]  #: the blobs with its large data
     sources: list[SourceResult]
+    variables: dict[str, str | None]  #: those of its job, and the task's numbers; null for one that it must not have
+    cwd: str  #: the host's directory in which it runs; empty for a scratch directory
+    cwd_inode: int  #: by which to know the submitter's directory from another with that path; 0 if any will do
+    inputs: Payload | None  #: the archive of its input files
+    snapshot: Payload | None  #: the tree of its project's files
+    start: str  #: its place in that tree
+    emptied: tuple[str, ...]  #: directories of the project whose contents it does not get, since they are outputs
 
 
 class HostObstacle(Struct, frozen=True):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 from aiohttp import web
 
 from depalma import items
@@ -16,13 +17,18 @@ from depalma.master.state.jobs import Job
 from depalma.master.state.queue.sources import cause_of
 from depalma.model import JobSpec
 from depalma.model.api.job_views import SourceResult, StoredCall
+from depalma.model.attempts.in_task import JOB_PROJECT
+from depalma.model.attempts.lost_variables import lost_variables_problem
+from depalma.model.attempts.set_variables import users_variables
 from depalma.model.data.attachments import NOTHING, attached_to
+from depalma.model.data.path_claims import replaced_paths, start_of
 from depalma.model.software.images import ANY_PYTHON
+from depalma.model.submission.reuse import hides_position
 from depalma.model.submission.sources import Source
 
 
 async def call(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns the function, the arguments and the attachments of a task, and the results that it takes.
+    """Returns the function, the arguments, the variables and the files of a task, and the results that it takes.
 
     These are pickles, so load them only if you trust the job's user.
     """
@@ -32,6 +38,8 @@ async def call(api: Api, request: web.Request) -> web.StreamResponse:
         raise Problem("no_result", f"task {task} runs a command, and no function; `depalmactl show {task}` has it")
     if job.removed:
         raise Problem("result_gone", f"the call of task {task} was removed with its job")
+    if problem := lost_variables_problem(spec.env):
+        raise Problem("result_gone", problem)
     sources = [_result(api, task, one) for one in (job.sources.of_task(index - job.first) if job.sources else ())]
     shared, own, argument = NOTHING, NOTHING, b""
     if spec.function_pickle is not None:
@@ -41,8 +49,27 @@ async def call(api: Api, request: web.Request) -> web.StreamResponse:
         own = attached_to(await blobs.attachments(packed), place)
         argument = await blobs.item(packed.digest, place) if packed.digest else items.read(packed.inline, place)
     code, data = tuple(dict.fromkeys(own.code + shared.code)), own.data + shared.data
-    stored = StoredCall(_python(spec), spec.function, spec.function_pickle, argument, code, data, sources)
+    cwd = spec.cwd if spec.image is None or spec.host_cwd else ""  # Any other may be a directory of the image.
+    inode = spec.submit_directory.inode if cwd and spec.submit_directory else 0
+    stored = StoredCall(
+        _python(spec), spec.function, spec.function_pickle, argument, code, data, sources, _variables(job, index),
+        cwd, inode, spec.inputs, spec.project.source if spec.project else None, start_of(spec), replaced_paths(spec),
+    )  # fmt: skip
     return api.reply(request, stored)
+
+
+def _variables(job: Job, index: int) -> dict[str, str | None]:
+    """Returns the variables of a task that mean the same on any machine."""
+    spec, done = job.spec, job.outcome(index)
+    return {
+        **dict.fromkeys(spec.unset_env),
+        **users_variables(spec.env),
+        "DEPALMA_JOB_ID": str(job.id),
+        "DEPALMA_TASK_INDEX": None if hides_position(spec) else str(index),
+        "DEPALMA_ATTEMPT": str(max(done.attempt, 1) if done else 1),
+        "DEPALMA_CPUS": f"{spec.cpus:g}",
+        JOB_PROJECT: msgspec.json.encode(spec.project).decode() if spec.project else None,  # It places the modules.
+    }
 
 
 def _python(spec: JobSpec) -> str:
