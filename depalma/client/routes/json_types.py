@@ -1601,6 +1601,13 @@ class StoredCallJson(TypedDict, total=False):
     code: list[str]
     data: list[str]
     sources: list[SourceResultJson]
+    variables: dict[str, str | None]
+    cwd: str
+    cwd_inode: int
+    inputs: PayloadJson | None
+    snapshot: PayloadJson | None
+    start: str
+    emptied: list[str]
 
 
 class StoredItemJson(TypedDict, total=False):
