@@ -38,7 +38,7 @@ def dumps(value: object, name: str = "the function", *, stored: bool = False, re
     try:
         if reuse:
             return _repeatably(lambda into: pickling.dumps(value, into=into))
-        return pickling.dumps(value, stored=stored)
+        return _for_later_calls(value, stored=True) if stored else pickling.dumps(value)
     except Exception as error:
         _explain(error, {name: value})
         raise
@@ -91,6 +91,13 @@ def _with_futures(call: bytes, futures: tuple[object, ...]) -> Packed:
     copy = Packed(call)
     vars(copy).update(vars(call), futures=futures)
     return copy
+
+
+def _for_later_calls(value: object, *, stored: bool = False) -> bytes:
+    """Returns the pickle of a value that later calls contain, whether they have `reuse` or not."""
+    from depalma.shipping import fingerprints
+
+    return fingerprints.with_fingerprint(lambda into: pickling.dumps(value, stored=stored, into=into), if_cheap=True)
 
 
 def _repeatably(pack: Callable[[type[Dump]], bytes], pickled_function: bytes = b"") -> bytes:
@@ -265,7 +272,7 @@ class Initializer(Snapshot):
             raise TypeError(f"initializer must be a callable; {function!r} given")
         arguments = tuple(arguments)
         try:
-            self.data = pickling.dumps((function, arguments))
+            self.data = _for_later_calls((function, arguments))
         except Exception as error:
             _explain(error, {"initializer": function, "initargs": arguments})
             raise

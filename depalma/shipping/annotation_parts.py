@@ -15,7 +15,7 @@ from types import FunctionType, NoneType
 from typing import Any, ForwardRef
 
 from depalma.shipping.annotation_values import ALONE, NOT_SENT, evaluated, is_compiled, names_in, source_texts, text_of
-from depalma.shipping.rebuilding import Applied, step
+from depalma.shipping.rebuilding import AnnotationText, Applied, step
 from depalma.shipping.standard_objects import Reduction
 
 _TYPE_ALIAS = getattr(typing, "TypeAliasType", None)  # since Python 3.12
@@ -35,7 +35,6 @@ class Annotations:
     def __init__(self) -> None:
         #: Says whether a value can be pickled. None: all are taken to be.
         self.can_have: Callable[[object], bool] | None = None
-        self.refused: set[str] = set()  #: the texts of those that it has refused
         self.changed_fields: dict[int, Any] = {}  #: by the `id` of a field: its copy with a text for its type
         self._of_aliases: dict[int, tuple[object, int]] = {}  #: by the `id` of a type parameter: its alias and place
 
@@ -49,9 +48,7 @@ class Annotations:
         if self.can_have is None:
             return values
         texts = source_texts(evaluate)
-        refused = {name: texts.get(name) or text_of(one) for name, one in values.items() if not self.allows(one)}
-        self.refused.update(refused.values())
-        return values | refused
+        return {name: one if self.allows(one) else texts.get(name) or text_of(one) for name, one in values.items()}
 
     def _value_or_text(self, value: object, owner: object) -> object:
         return value if self.allows(value) else ForwardRef(text_of(value), module=getattr(owner, "__module__", None))
@@ -76,7 +73,7 @@ class Annotations:
         for field in fields_of(cls) if self.can_have else ():
             if not self.allows(field.type):
                 changed = self.changed_fields[id(field)] = copy.copy(field)
-                object.__setattr__(changed, "type", source_texts(annotate).get(field.name) or text_of(field.type))
+                object.__setattr__(changed, "type", str(source_texts(annotate).get(field.name) or text_of(field.type)))
         return attributes
 
     def reduce_annotate(self, annotate: Any) -> Reduction:
@@ -122,8 +119,8 @@ class Annotations:
         """Adds a part of an alias or a type parameter to `parts`, and returns its name there."""
         evaluate = getattr(owner, f"evaluate_{part}", None)
         value = self._sendable(evaluate, lambda: {ALONE: getattr(owner, f"__{part}__")}).get(ALONE, NOT_SENT)
-        if type(value) is str and value == source_texts(evaluate).get(ALONE):
-            value = ForwardRef(value, module=getattr(evaluate, "__globals__", {}).get("__name__"))
+        if type(value) is AnnotationText:
+            value = ForwardRef(str(value), module=getattr(evaluate, "__globals__", {}).get("__name__"))
         name = f"__{part}_of_{owner.__name__}__"
         parts[name] = (value,) if part == "constraints" and type(value) is not tuple else value
         return name

@@ -15,6 +15,7 @@ from types import CellType, CodeType, FunctionType, NoneType
 from typing import Annotated, Any, ForwardRef, Literal, get_args, get_origin
 
 from depalma.shipping import code_scan, lazy_imports
+from depalma.shipping.rebuilding import AnnotationText
 
 if sys.version_info >= (3, 14):
     import annotationlib
@@ -37,6 +38,8 @@ def evaluated(evaluate: Any, read: Callable[[], dict[str, Any]]) -> dict[str, An
 
     `evaluate` is the function that computes them, if there is one. `read` gets them in the usual way.
     """
+    if type(evaluate) is FunctionType and "as_sent" in vars(evaluate):
+        return dict(evaluate.as_sent)  # type: ignore[attr-defined]
     has_source = is_compiled(evaluate)
     names = _names(evaluate.__code__) if has_source else ()
     named = {name: evaluate.__globals__[name] for name in names if name in evaluate.__globals__}
@@ -73,7 +76,8 @@ def source_texts(evaluate: Any) -> dict[str, str]:
 def _texts_in(code: CodeType) -> dict[str, str]:
     # `annotationlib` first tries a real evaluation, which finds no name here.
     blind = FunctionType(code, {"__builtins__": {}}, closure=tuple(CellType() for _ in code.co_freevars))
-    return _attempt(lambda: _call(blind, annotationlib.Format.STRING)) or {}
+    texts = _attempt(lambda: _call(blind, annotationlib.Format.STRING)) or {}
+    return {name: AnnotationText(text) for name, text in texts.items()}
 
 
 def _call(evaluate: Any, form: annotationlib.Format) -> dict[str, Any]:
@@ -128,8 +132,8 @@ def text_of(annotation: Any) -> str:
 
 def names_in(annotation: object) -> Iterator[str]:
     """Yields the names in the texts of an annotation, which `get_type_hints` looks up in the globals."""
-    if type(annotation) is str or type(annotation) is ForwardRef:
-        yield from _NAME.findall(annotation if type(annotation) is str else text_of(annotation))
+    if type(annotation) in (str, AnnotationText, ForwardRef):
+        yield from _NAME.findall(annotation if isinstance(annotation, str) else text_of(annotation))
     elif (parts := _parts(annotation)) and parts[0] is not Literal:
         for part in parts[:2] if parts[0] is Annotated else parts:
             yield from names_in(part)

@@ -31,7 +31,7 @@ from depalma.shipping import (
     script,
     standard_objects,
 )
-from depalma.shipping.rebuilding import Applied, step
+from depalma.shipping.rebuilding import AnnotationText, Applied, step
 from depalma.shipping.script import SCRIPT, Slot
 from depalma.shipping.standard_objects import Reduction
 
@@ -221,15 +221,11 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     def _globals_in_texts(self, annotations: dict[str, Any], values: dict[str, Any]) -> dict[str, Any]:
         """Returns the globals with which a task can evaluate the annotations that are texts.
 
-        These are lazy imports, those of a value that could not be pickled, and all others if some function asks.
+        For texts that the user has written, they are sent only if some function asks.
         """
-        found = {}
-        for one in annotations.values():
-            is_wanted = self.extras.annotation_globals or (type(one) is str and one in self._annotations.refused)
-            for name in annotation_values.names_in(one) if is_wanted or type(one) is str else ():
-                if name in values and (is_wanted or lazy_imports.is_lazy(values[name])):
-                    found[name] = values[name]
-        return {name: value for name, value in found.items() if self._annotations.allows(value)}
+        texts = [one for one in annotations.values() if self.extras.annotation_globals or type(one) is AnnotationText]
+        names = (name for name in annotation_values.names_in(texts) if name in values)
+        return {name: values[name] for name in names if self._annotations.allows(values[name])}
 
     def _reduce_class(self, cls: type, reduced: Reduction) -> Reduction:
         """Returns the reduction of a class that goes by value, together with its subclasses and the globals in its

@@ -13,7 +13,6 @@ import hashlib
 import io
 import pickle
 from collections.abc import Callable, Mapping
-from contextvars import Context
 from types import CodeType, FunctionType
 from typing import Any
 
@@ -28,31 +27,19 @@ _SETS = (set, frozenset)
 _SORTED_BY = 100
 
 
-def with_fingerprint(pickle_into: Callable[[type[Dump]], bytes]) -> bytes:
-    """Returns the pickle that this function writes, with its fingerprint. Errors: whatever pickling raises."""
+def with_fingerprint(pickle_into: Callable[[type[Dump]], bytes], *, if_cheap: bool = False) -> bytes:
+    """Returns the pickle that this function writes, with its fingerprint. Errors: whatever pickling raises.
+
+    `if_cheap` is for a value of `Client.put` or an initializer, of which nobody knows yet whether `reuse` will need it.
+    """
     pickled = pickle_into(Dump)
+    pieces, _ = pickling.as_packed(pickled).parts or ([pickled], [])
+    if if_cheap and sum(len(one) if isinstance(one, bytes) else one.end - one.begin for one in pieces) > LARGE_BYTES:
+        return pickled
     try:
         return pickling.prefixed(as_prefix(pickle_into(_Hash)), pickled)
     except RecursionError:  # The second pass goes a little deeper. Without a fingerprint, the bytes count.
         return pickled
-
-
-def _belated_fingerprint(pickled: bytes) -> bytes:
-    """Returns what a pickle counts by that was made without `reuse`, such as that of `Client.put` or an initializer.
-
-    Taking a fingerprint of each of these would slow down all other programs, so this takes that of a copy. The copy has
-    the script's classes and globals as they are now. If those have changed, or there can be no copy, the bytes count.
-    """
-    stored = pickling.as_packed(pickled)
-    if stored.futures or (stored.has_bytecode and not stored.versions):
-        return bytes(pickled)
-    try:
-        whole, buffers = pickling.with_buffers(stored)
-        copy = pickle.loads(whole, buffers=buffers)
-        again = pickling.as_packed(with_fingerprint(lambda into: pickling.dumps(copy, into=into)))
-    except Exception:  # It may need something that only hosts have.
-        return bytes(pickled)
-    return (again.versions == stored.versions and fingerprint_in(again)) or bytes(pickled)
 
 
 class _Hash(Dump):
@@ -90,9 +77,8 @@ class _Hash(Dump):
             value = value._as_argument()
         if not issubclass(type(value), Nested):
             return None
-        if not value._fingerprint:
-            value._fingerprint = fingerprint_in(value.data) or Context().run(_belated_fingerprint, value.data)
-        return value._opener(), (value._step, value._fingerprint)
+        without_versions = value.data[len(getattr(value.data, "versions", b"")) :]  # Those have addresses.
+        return value._opener(), (value._step, fingerprint_in(value.data) or without_versions)
 
     def prepare(self, pickler: pickle.Pickler) -> None:
         """Sets `persistent_id`, the only hook to which a pickler shows texts and sets."""

@@ -99,9 +99,9 @@ class RecentData:
         #: by a sample and by digest; calls that wait to be sent keep more alive than `_kept` does
         self._alive: weakref.WeakValueDictionary[object, Blob] = weakref.WeakValueDictionary()
 
-    def blob_of(self, buffer: memoryview) -> Blob:
+    def blob_of(self, buffer: memoryview, *, keep: bool = True) -> Blob:
         """Returns a blob with the buffer's current bytes, which is the same object as before if these bytes were seen
-        lately.
+        lately. Without `keep`, it is remembered only while something else holds it.
         """
         sample = _sample(buffer)
         with self._lock:
@@ -113,7 +113,8 @@ class RecentData:
                 # The same content may be alive already, if other data with the same sample came in between.
                 blob = self._alive.setdefault(blob.digest, blob)
                 self._alive[sample] = blob
-            self._keep(blob, is_pickle=False)
+            if keep:
+                self._keep(blob, is_pickle=False)
             return blob
 
     def pieces_of(self, data: bytes, least_bytes: int = REPEATED_BYTES) -> list[Piece]:

@@ -58,8 +58,6 @@ class Nested:
     _step = ""
     #: The user holds it in place of the value, and may have put it into a set.
     is_placeholder = False
-    #: What it counts by in a call with `reuse`, once there has been one (fingerprints.py).
-    _fingerprint = b""
 
     def _opener(self) -> Callable[[bytes], Any]:
         """Returns the function that the worker calls on `data` to get the value back."""
@@ -212,19 +210,14 @@ def as_packed(data: bytes) -> Packed:
 
 def self_contained(data: bytes) -> bytes:
     """Returns the pickle with all its data in it, so that any program can load it."""
-    whole, buffers = with_buffers(data)
-    if not buffers:
-        return whole
-    return pickle.dumps(Applied(functools.partial(pickle.loads, buffers=[*map(bytearray, buffers)]), whole), PROTOCOL)
-
-
-def with_buffers(data: bytes) -> tuple[bytes, list[bytes]]:
-    """Returns the pickle with its attachments in their places, and the buffers that `pickle.loads` needs for it."""
     if not isinstance(data, Packed) or data.parts is None:
-        return bytes(data), []
+        return bytes(data)
     pieces, buffers = data.parts
     whole = b"".join(one if isinstance(one, bytes) else one.blob.data[one.begin : one.end] for one in pieces)
-    return whole, [one.data if isinstance(one, Blob) else self_contained(one) for one in buffers]
+    if not buffers:
+        return whole
+    given = [bytearray(one.data) if isinstance(one, Blob) else self_contained(one) for one in buffers]
+    return pickle.dumps(Applied(functools.partial(pickle.loads, buffers=given), whole), PROTOCOL)
 
 
 def _assembly(pieces: list[Piece], buffers: list[Blob | Packed], *, read_only: bool) -> bytes:
@@ -342,8 +335,8 @@ class Dump:
         return blob is None
 
     def _blob_of(self, view: memoryview) -> Blob:
-        """Returns the attachment for a large buffer: a copy for `Client.put`, else one that recent calls may share."""
-        return Blob(bytes(view)) if self._stored else recent.blob_of(view)
+        """Returns the attachment for a large buffer. That of `Client.put` lives only as long as its handle."""
+        return recent.blob_of(view, keep=not self._stored)
 
     def _pieces_of(self, data: bytes) -> list[Piece]:
         """Splits a part of the pickle into bytes that stay inline, and ranges of attachments.

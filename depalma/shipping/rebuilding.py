@@ -54,6 +54,13 @@ class Applied:
         return pickle.loads(pickle.dumps(self))(*arguments)
 
 
+class AnnotationText(str):
+    """Stands for an annotation whose value was not sent. A task that reads it evaluates it, if it can."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return step("annotation_text", str), (str(self),)
+
+
 def if_loaded(function: Callable[[Any, Any], Any]) -> Applied:
     """Returns an object that is unpickled as `function`, in a process that has imported the function's module.
 
@@ -216,20 +223,36 @@ def _fill_function(default: Default, source: Source | None, function: FunctionTy
             load.last_steps.append(partial(_use_originals_as_defaults, load, function))
     default(function, state)
     if load is not None and _HAS_ANNOTATE and function.__annotations__:
-        function.__annotate__ = _make_annotate(default, function.__annotations__)
+        function.__annotate__ = _annotate_of(function.__annotations__, function.__globals__)
 
 
-def _make_annotate(default: Default, annotations: dict[str, Any]) -> Callable[[int], dict[str, Any]]:
+def _annotation_text(default: Default, text: str) -> str:
+    return text if running_load.get() is None or not _HAS_ANNOTATE else AnnotationText(text)
+
+
+def _make_annotate(default: Default, annotations: dict[str, Any]) -> object:
+    return _annotate_of(annotations, script.main)
+
+
+def _annotate_of(annotations: dict[str, Any], namespace: dict[str, Any]) -> Callable[[int], dict[str, Any]]:
     """Returns an `__annotate__`, which is all that `functools.wraps`, `singledispatch` and `TypedDict` look at."""
+
+    def value_of(annotation: object) -> object:
+        try:
+            return eval(annotation, namespace) if type(annotation) is AnnotationText else annotation
+        except Exception:  # It names what does not exist, or was not sent.
+            return str(annotation)
 
     def __annotate__(form: int, /) -> dict[str, Any]:
         import annotationlib
 
         if form == annotationlib.Format.VALUE_WITH_FAKE_GLOBALS:
             raise NotImplementedError
-        is_text = form == annotationlib.Format.STRING
-        return annotationlib.annotations_to_string(annotations) if is_text else dict(annotations)
+        if form == annotationlib.Format.STRING:
+            return annotationlib.annotations_to_string(annotations)
+        return {name: value_of(one) for name, one in annotations.items()}
 
+    vars(__annotate__)["as_sent"] = annotations  # A result passes these on, and resolves no lazy import.
     return __annotate__
 
 
@@ -345,7 +368,7 @@ def _fill_class_of_worker(load: Load, class_id: str, cls: type, body: class_buil
     changed = {name: value for name, value in members if load.takes(member_slot(class_id, name), is_held=not is_new)}
     class_building.fill(cls, body._replace(attributes=attributes, member_attributes=changed), in_place=not is_new)
     if _HAS_ANNOTATE and "__annotations__" in attributes:
-        assign("__annotate__", _make_annotate(dict, attributes["__annotations__"]))
+        assign("__annotate__", _annotate_of(attributes["__annotations__"], script.main))
     load.last_steps.append(use_originals)
     if body.reducer is not None:
         copyreg.dispatch_table[cls] = body.reducer
@@ -367,6 +390,7 @@ _STEPS: dict[str, Callable[..., Any]] = {
     "fill_named": _fill_named,
     "set_attributes": _set_attributes,
     "fill_function": _fill_function,
+    "annotation_text": _annotation_text,
     "make_annotate": _make_annotate,
     "make_class": _make_class,
     "check_order": _check_order,

@@ -6,15 +6,16 @@ name and the attributes of `AfterSetup`.
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable
 from functools import cached_property, partial
-from types import MethodType
+from types import FunctionType, MemberDescriptorType, MethodType
 from typing import Any
 
 from depalma.shipping import loaded_functions, preparation
 from depalma.shipping.preparation import SetUpObject, object_of
 
-_CONTAINERS = (list, dict, set, tuple)
+_CONTAINERS = (list, dict, set, tuple, str)
 
 
 class AfterSetup:
@@ -48,8 +49,8 @@ class AfterSetup:
             return self.function(*args, **kwargs)
         raise RuntimeError(
             f"{type(kept.value).__name__}.setup has {kept.effect}, so it may have undone what your program did after "
-            "calling it. To have the object set up, let setup assign attributes that are missing, None or empty, and "
-            "replace no others. To send it as it is, submit a function that calls it, such as a lambda"
+            "calling it. To have the object set up, let setup assign only attributes that are missing, or that "
+            "__init__ has set to None. To send it as it is, without setup, submit a lambda that calls it"
         )
 
     @cached_property
@@ -67,7 +68,8 @@ class AfterSetup:
         preparation.run(f"{type(target).__name__}.setup", target.setup)
         added, now = attributes_of(target) - arrived, _values_of(target)
         # A flag such as `is_loaded`, or the `training` of PyTorch, says nothing of who has set the object up.
-        assigned = (name for name, old in values.items() if type(old) is not bool and now.get(name) is not old)
+        flags = {name for name, old in values.items() if type(old) is bool and _is_declared(type(target), name)}
+        assigned = (name for name, old in values.items() if name not in flags and now.get(name) is not old)
         if replaced := [name for name in assigned if _digest(values[name]) != _digest(now.get(name))]:
             effect = f"replaced {' and '.join(replaced)}"
         elif added.difference(self.attributes):  # So the caller has not set it up.
@@ -80,10 +82,20 @@ class AfterSetup:
 
 
 def _values_of(value: object) -> dict[str, object]:
-    """Returns an object's own attributes that are neither None nor empty, without evaluating any property."""
+    """Returns an object's own attributes that are no placeholders, without evaluating any property."""
     state: Any = object.__getstate__(value)  # With `__slots__`, it is a pair of dicts.
     own = {name: one for part in (state if type(state) is tuple else [state]) for name, one in (part or {}).items()}
-    return {name: one for name, one in own.items() if one is not None and (type(one) not in _CONTAINERS or one)}
+    empty = (name for name, one in own.items() if one is None or (issubclass(type(one), _CONTAINERS) and not one))
+    placeholders = {name for name in empty if _is_declared(type(value), name)}
+    return {name: one for name, one in own.items() if name not in placeholders}
+
+
+def _is_declared(cls: type, name: str) -> bool:
+    """Returns whether the class or its `__init__` names an attribute. Any other was set later, as by `setup`."""
+    methods = (vars(base).get(method) for base in cls.__mro__ for method in ("__init__", "__post_init__"))
+    codes = (inspect.unwrap(one).__code__ for one in methods if type(one) is FunctionType)
+    is_in_body = any(name in vars(base) and type(vars(base)[name]) is not MemberDescriptorType for base in cls.__mro__)
+    return is_in_body or any(name in code.co_names or name in code.co_consts for code in codes)
 
 
 def attributes_of(value: object) -> set[str]:

@@ -259,9 +259,10 @@ def test_a_setup_may_fill_what_is_empty_but_not_replace_or_only_change_a_value(c
     model = Model()
     assert [client.submit(model.run).result(60) for _ in range(2)] == [([1], 0.1)] * 2
     model.setup()
-    model.rate, model.lock = 0.9, None
-    with pytest.raises(RuntimeError, match="has replaced rate,"):
-        client.submit(model.run).result(60)
+    del model.lock
+    for model.rate in (0.9, None, []):
+        with pytest.raises(RuntimeError, match="has replaced rate,"):
+            client.submit(model.run).result(60)
 
     class Growing(Model):
         def setup(self) -> None:

@@ -18,6 +18,7 @@ from depalma.model.api.call_text import call_text
 from depalma.model.data.fingerprints import fingerprint_in
 from depalma.shipping.stored_value import StoredValue
 
+LOADED = []
 PROGRAM = """
 import abc, collections.abc, dataclasses, datetime, enum, json, pathlib, typing
 import attrs
@@ -189,6 +190,21 @@ def test_a_stored_value_counts_with_its_class_as_it_was_stored():
     for Model.rate in (1, 2):
         stored.append(StoredValue(dumps(Model(), stored=True), "Model"))
     assert fingerprint(stored[0]) != fingerprint(stored[1])
+
+
+class OnlyForHosts:
+    def __init__(self, device):
+        self.device = device
+
+    def __setstate__(self, state):
+        LOADED.append(state)
+        self.device = "cpu"
+
+
+def test_a_stored_value_is_not_loaded_for_its_fingerprint():
+    cpu, cuda = (StoredValue(dumps(OnlyForHosts(device), stored=True), "Model") for device in ("cpu", "cuda"))
+    assert fingerprint(cpu) != fingerprint(cuda)
+    assert LOADED == []
 
 
 def test_the_state_of_a_generator_that_is_sent_counts():
