@@ -141,7 +141,13 @@ def test_a_job_is_closed_until_it_is_opened_and_after(lab: Lab, wait_until: Wait
     assert open_ways(ways) == set(ways)
     with pytest.raises(Rejected, match="not yours"):  # The pickles have the script's globals too.
         next(bob.job(call_id).as_completed()).run_here()
-    assert call.run_here() == next(lab.admin.job(call_id).as_completed()).run_here() == RECORDS
+    assert call.run_here() == RECORDS
+    with pytest.MonkeyPatch.context() as patch:
+        patch.delenv("PYTHONHASHSEED", raising=False)  # It would become a variable of the job.
+        plain, with_variable = ann.map(abs, [-1]), ann.map(abs, [-1], env={"KEY": VARIABLE})
+    assert lab.admin.job(plain.id)[0].run_here() == with_variable[0].run_here() == 1
+    with pytest.raises(Rejected, match="may be secret"):
+        lab.admin.job(with_variable.id)[0].run_here()
     shown = lab.ctl("bob", "show", job.id)
     assert "cy, bob" in shown
     assert VARIABLE not in shown + lab.ctl("bob", "show", job.id, "-o", "json")

@@ -24,7 +24,7 @@ from depalma.master.api.route import READ_QUERY, ROUTES_BY_HANDLER, Mode, Route
 from depalma.master.web.pacing import BEAT_S, SEND_S, TICK_S, budget_at, cost_of, is_due, pauses_s, stretched_s
 from depalma.master.web.patches import difference
 from depalma.model import JobSpec
-from depalma.model.api.job_views import WhyWaiting
+from depalma.model.api.job_views import StoredCall, WhyWaiting
 from depalma.model.data.working_directory import JobDirectories
 
 #: Turns an error of a handler into what its caller is told.
@@ -66,7 +66,7 @@ SHARED = (
     "/v1/code", "/v1/groups", "/v1/history", "/v1/host-map", "/v1/hosts/{host}/", "/v1/jobs", "/v1/load", "/v1/masters",
     "/v1/order", "/v1/ps", "/v1/queue", "/v1/search", "/v1/summary", "/v1/tasks", "/v1/alerts",
 )  # fmt: skip
-_OF_OWNERS: frozenset[type] = frozenset({JobDirectories, JobSpec})
+_OF_OWNERS: frozenset[type] = frozenset({JobDirectories, JobSpec, StoredCall})
 _encode = msgspec.json.Encoder().encode
 
 

@@ -74,7 +74,7 @@ def _seen_by(*, everybody: str = "", readers: str = "", owner: str = "", nobody:
     return {field: audience for audience, fields in groups for field in fields.split()}
 
 
-#: Environment variables. Their audience sees the names, and nobody sees the values.
+#: Environment variables. Their audience sees the names, and no view shows the values.
 VARIABLES = frozenset({(JobSpec, "env"), (PlatformImage, "env")})
 
 AUDIENCES: dict[type, dict[str, Audience]] = {

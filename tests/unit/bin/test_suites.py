@@ -21,6 +21,8 @@ FILES = [file.relative_to(ROOT).as_posix() for file in ROOT.glob("tests/**/test_
 BUDGET_S = 20 * 60
 #: What a file counts for until it is recorded, so that new files cannot pile up unnoticed.
 UNRECORDED_S = 10
+#: The tests that bin/test repeats on the newest Python are not recorded.
+REPEATED_S = 60
 
 
 def test_the_first_stage_keeps_to_its_budget() -> None:
@@ -29,7 +31,8 @@ def test_the_first_stage_keeps_to_its_budget() -> None:
         recorded[suite].get(file, UNRECORDED_S) for file in FILES for suite in suites_of(file) if suite in FIRST_STAGE
     ]
 
-    assert sum(seconds) <= BUDGET_S, "move tests to a later suite, and record: .ci/tests.py durations .ci/last-run"
+    advice = "move tests to a later suite, and record: .ci/tests.py durations .ci/last-run"
+    assert sum(seconds) + REPEATED_S <= BUDGET_S, advice
 
 
 def _exists(pattern: str) -> bool:

@@ -207,7 +207,9 @@ def test_a_stored_value_is_not_loaded_for_its_fingerprint():
     assert LOADED == []
 
 
-def test_the_state_of_a_generator_that_is_sent_counts():
+def test_the_state_of_a_generator_that_is_sent_counts(monkeypatch):
+    # The pickler for what goes by value sends no state of this generator, and the plain one does.
+    monkeypatch.setattr("cloudpickle.cloudpickle._PICKLE_BY_VALUE_MODULES", set())
     before = fingerprint(random.choice)
     random.random()
     assert fingerprint(random.choice) != before

@@ -17,6 +17,7 @@ from depalma.master.web.app import ROUTES
 from depalma.master.web.feeds import SHARED
 from depalma.master.web.files import STATIC
 from depalma.master.web.watchers import MAX_WATCHES, WATCHERS
+from depalma.model.api.job_views import StoredCall
 from depalma.model.api.users import HIDDEN
 from tests.unit.api.conftest import SECRETS, Bench, wait_until
 from tests.watching import watching
@@ -102,10 +103,19 @@ async def test_shared_routes_tell_an_owner_no_more_than_another_reader(bench: Be
     bench.host_up()
     await bench.call("PATCH", "/v1/hosts/h1", 200, json={"person": "ann"})
     await bench.post("/v1/jobs/cancel", {"jobs": [bench.submit(user="ann", env={"KEY": "secret"})]})
-    for route in (route for route in ROUTES if route.path not in WITH_ACTIONS):
+    for route in (route for route in ROUTES if route.path not in WITH_ACTIONS and route.returns is not StoredCall):
         if route.method == "GET" and route.path.startswith(SHARED) and not route.path.startswith("/v1/history"):
             url = bench.url + route.path.format(job=1, task="1.0", host="h1", index=1, group="g")
             assert len({await (await bench.http.get(url, headers=each)).read() for each in users}) == 1, url
+
+
+@pytest.mark.parametrize("settings", [Settings(others="read")])
+async def test_a_reader_does_not_join_the_owners_watch_of_a_call(bench: Bench) -> None:
+    ann, bob = [await token_of(bench, name) for name in ("ann", "bob")]
+    path = f"/v1/tasks/{bench.submit(user='ann', kind='function', argv=(), function='os:getpid')}.0/call"
+    async with watching(bench.url, ann) as owner, watching(bench.url, bob) as reader:
+        assert (await owner.watch(path))["function"] == "os:getpid"
+        assert (await reader.watch(path))["code"] == "not_authorised"
 
 
 async def test_what_cannot_be_watched_is_refused_and_the_socket_goes_on(bench: Bench) -> None:

@@ -7,7 +7,7 @@ from aiohttp import web
 
 from depalma import items
 from depalma.master.api.context import Api
-from depalma.master.api.permissions import check_job
+from depalma.master.api.permissions import check_job, may_copy, refusal
 from depalma.master.api.problems import Problem
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.routes.archived_jobs import or_archived
@@ -36,6 +36,8 @@ async def call(api: Api, request: web.Request) -> web.StreamResponse:
     spec, blobs, task = job.spec, api.services.blobs, f"{job.id}.{index}"
     if spec.kind != "function":
         raise Problem("no_result", f"task {task} runs a command, and no function; `depalmactl show {task}` has it")
+    if users_variables(spec.env) and not may_copy(api.caller, job):
+        raise refusal(f"job {job.id} has variables, which may be secret, so only whoever submitted it gets its calls")
     if job.removed:
         raise Problem("result_gone", f"the call of task {task} was removed with its job")
     if problem := lost_variables_problem(spec.env):
