@@ -143,7 +143,7 @@ def test_a_job_is_closed_until_it_is_opened_and_after(lab: Lab, wait_until: Wait
         next(bob.job(call_id).as_completed()).run_here()
     assert call.run_here() == RECORDS
     with pytest.MonkeyPatch.context() as patch:
-        patch.delenv("PYTHONHASHSEED", raising=False)  # It would become a variable of the job.
+        patch.setattr("depalma.client.submission.specs._own_hash_seed", dict)  # That of the tests would be a variable.
         plain, with_variable = ann.map(abs, [-1]), ann.map(abs, [-1], env={"KEY": VARIABLE})
     assert lab.admin.job(plain.id)[0].run_here() == with_variable[0].run_here() == 1
     with pytest.raises(Rejected, match="may be secret"):
