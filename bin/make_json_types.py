@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes depalma/client/routes/json_types.py from the types of the answers in the masters' route table."""
+"""Writes depalma/client/routes/json_types.pyi from the types of the answers in the masters' route table."""
 
 from __future__ import annotations
 
@@ -10,14 +10,12 @@ from msgspec import inspect
 
 from depalma.master.web.app import ROUTES
 
-MODULE = Path(__file__).parents[1] / "depalma" / "client" / "routes" / "json_types.py"
+MODULE = Path(__file__).parents[1] / "depalma" / "client" / "routes" / "json_types.pyi"
 HEAD = '''"""The answers of the masters as decoded JSON, for mypy. `bin/make_json_types.py` writes this file.
 
 `JobViewJson` is `JobView` as it travels, and that class explains the fields. Every key is optional, because some
-views omit their defaults. Import these types under `TYPE_CHECKING` only, since making them takes time at each start.
+views omit their defaults. This is a stub, so import from it under `TYPE_CHECKING` only.
 """
-
-from __future__ import annotations
 
 from typing import Any, TypedDict
 '''
@@ -68,8 +66,8 @@ def definition(struct: inspect.StructType, structs: dict[str, inspect.StructType
     if any(map(keyword.iskeyword, fields)):  # A class statement cannot have a field such as `from`.
         lines = "".join(f'        "{key}": "{kind}",\n' for key, kind in fields.items())
         return f'{name} = TypedDict(\n    "{name}",\n    {{\n{lines}    }},\n    total=False,\n)\n'
-    lines = "".join(f"    {key}: {kind}\n" for key, kind in fields.items()) or "    pass\n"
-    return f"class {name}(TypedDict, total=False):\n{lines}"
+    lines = "".join(f"    {key}: {kind}\n" for key, kind in fields.items())
+    return f"class {name}(TypedDict, total=False):" + (f"\n{lines}" if lines else " ...\n")
 
 
 def module() -> str:
@@ -78,7 +76,7 @@ def module() -> str:
     for route in ROUTES:
         if route.returns is not None and not route.path.startswith(("/internal/", "/v1/agent/")):
             annotation(inspect.type_info(route.returns), structs)
-    return HEAD + "".join(f"\n\n{definition(struct, structs)}" for _, struct in sorted(structs.items()))
+    return HEAD + "".join(f"\n{definition(struct, structs)}" for _, struct in sorted(structs.items()))
 
 
 if __name__ == "__main__":

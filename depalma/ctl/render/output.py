@@ -20,7 +20,7 @@ from depalma.ctl.render.text_format import clean, cut_apart
 from depalma.ctl.session import CliSession
 
 Row = Mapping[str, Any]
-#: A row as JSON, mostly of a type in client/routes/json_types.py.
+#: A row as JSON, mostly of a type in client/routes/json_types.pyi.
 # Not a type parameter, for which mypy would infer no variance: a column of any mapping serves each kind of row.
 R = TypeVar("R", bound=Mapping[str, object], contravariant=True)
 

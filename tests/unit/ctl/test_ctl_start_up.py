@@ -12,18 +12,7 @@ from pathlib import Path
 import pytest
 
 #: Never for a plain call, piped or for a program.
-HEAVY = frozenset(
-    {
-        "aiohttp",
-        "asyncio",
-        "psutil",
-        "pysyncobj",
-        "rich",
-        "cloudpickle",
-        "cryptography",
-        "depalma.client.routes.json_types",
-    }
-)
+HEAVY = frozenset({"aiohttp", "asyncio", "psutil", "pysyncobj", "rich", "cloudpickle", "cryptography"})
 
 
 def imported(*arguments: str, tmp_path: Path) -> set[str]:

@@ -1,13 +1,10 @@
 """The answers of the masters as decoded JSON, for mypy. `bin/make_json_types.py` writes this file.
 
 `JobViewJson` is `JobView` as it travels, and that class explains the fields. Every key is optional, because some
-views omit their defaults. Import these types under `TYPE_CHECKING` only, since making them takes time at each start.
+views omit their defaults. This is a stub, so import from it under `TYPE_CHECKING` only.
 """
 
-from __future__ import annotations
-
 from typing import Any, TypedDict
-
 
 class AccountingPageJson(TypedDict, total=False):
     rows: list[JobUseJson]
@@ -15,22 +12,18 @@ class AccountingPageJson(TypedDict, total=False):
     notes: list[str]
     master: str
 
-
 class AdviceJson(TypedDict, total=False):
     purpose: str
     command: str
     retry_with: dict[str, str] | None
-
 
 class AlertJson(TypedDict, total=False):
     about: str
     critical: bool
     text: str
 
-
 class AlertsJson(TypedDict, total=False):
     alerts: list[AlertJson]
-
 
 class AlternativeJson(TypedDict, total=False):
     cpus: float
@@ -40,7 +33,6 @@ class AlternativeJson(TypedDict, total=False):
     gpu_memory_bytes: int
     gpu_model: str
 
-
 class ArchiveStatusJson(TypedDict, total=False):
     master: str
     jobs: int
@@ -48,7 +40,6 @@ class ArchiveStatusJson(TypedDict, total=False):
     dropped_before: float | None
     missing: int
     problem: str
-
 
 class AskedJson(TypedDict, total=False):
     cpus: float
@@ -88,23 +79,19 @@ class AskedJson(TypedDict, total=False):
     fills_quotes: bool | None
     options: list[AskedOptionJson]
 
-
 class AskedOptionJson(TypedDict, total=False):
     field: str
     label: str
     kind: str
     value: bool | int | float | str | list[int | str] | dict[str, int] | None
 
-
 class AttachedJson(TypedDict, total=False):
     code: list[str]
     data: list[str]
 
-
 class AttachmentsMissingJson(TypedDict, total=False):
     missing: list[str]
     limit_bytes: int
-
 
 class AttemptViewJson(TypedDict, total=False):
     number: int
@@ -114,12 +101,10 @@ class AttemptViewJson(TypedDict, total=False):
     finished_at: float | None
     reason: str
 
-
 class AuditPageJson(TypedDict, total=False):
     entries: list[AuditViewJson]
     next: int | None
     notes: list[str]
-
 
 class AuditViewJson(TypedDict, total=False):
     index: int
@@ -132,12 +117,10 @@ class AuditViewJson(TypedDict, total=False):
     target: str
     detail: str
 
-
 class BackupGapJson(TypedDict, total=False):
     text: str
     blobs: int
     is_failure: bool
-
 
 class BackupViewJson(TypedDict, total=False):
     every_s: float
@@ -149,18 +132,15 @@ class BackupViewJson(TypedDict, total=False):
     gap: BackupGapJson | None
     copy_gap: BackupGapJson | None
 
-
 class BlobStoredJson(TypedDict, total=False):
     digest: str
     size_bytes: int
-
 
 class BulkOutcomeJson(TypedDict, total=False):
     matched: int
     changed: int
     not_allowed: int
     not_done: list[str]
-
 
 class CheckpointViewJson(TypedDict, total=False):
     version: int
@@ -172,14 +152,11 @@ class CheckpointViewJson(TypedDict, total=False):
     warnings: list[str]
     versions: list[VersionViewJson]
 
-
 class ClusterNeedsJson(TypedDict, total=False):
     platforms: list[PlatformNeedsJson]
 
-
 class CodeAddedJson(TypedDict, total=False):
     index: int
-
 
 CodeDiffJson = TypedDict(
     "CodeDiffJson",
@@ -192,16 +169,13 @@ CodeDiffJson = TypedDict(
     total=False,
 )
 
-
 class CodeListJson(TypedDict, total=False):
     entries: list[CodeViewJson]
-
 
 class CodePageJson(TypedDict, total=False):
     total: int
     offset: int
     entries: list[CodeRowJson]
-
 
 class CodeRowJson(TypedDict, total=False):
     index: int
@@ -216,11 +190,9 @@ class CodeRowJson(TypedDict, total=False):
     missing: int
     absent: int
 
-
 class CodeStatusJson(TypedDict, total=False):
     index: int
     hosts: list[HostCodeJson]
-
 
 class CodeViewJson(TypedDict, total=False):
     index: int
@@ -241,19 +213,16 @@ class CodeViewJson(TypedDict, total=False):
     absent: dict[str, str]
     withdrawn_by: int
 
-
 class ColumnsJson(TypedDict, total=False):
     count: int
     names: list[str]
     in_rows: bool
     literal_braces: bool
 
-
 class CurrentGpuUseJson(TypedDict, total=False):
     busy_percent: float | None
     memory_bytes: int | None
     idle_s: float
-
 
 class CurrentUseJson(TypedDict, total=False):
     tasks: int
@@ -264,21 +233,17 @@ class CurrentUseJson(TypedDict, total=False):
     given_cpus: float
     memory_limit_bytes: int
 
-
 class CurveLineJson(TypedDict, total=False):
     attempts: list[int]
     curves: dict[str, list[list[Any]]]
     cpus: list[list[Any]]
     memory_bytes: list[list[Any]]
 
-
 class DataSetListJson(TypedDict, total=False):
     data_sets: list[DataSetViewJson]
 
-
 class DataSetRemovedJson(TypedDict, total=False):
     jobs: list[int]
-
 
 class DataSetViewJson(TypedDict, total=False):
     name: str
@@ -292,7 +257,6 @@ class DataSetViewJson(TypedDict, total=False):
     login: str
     hosts: list[str]
 
-
 class DataVersionJson(TypedDict, total=False):
     name: str
     version: int
@@ -300,7 +264,6 @@ class DataVersionJson(TypedDict, total=False):
     user: str
     path: str
     hub: HubPinJson | None
-
 
 class DependencyJson(TypedDict, total=False):
     job: int
@@ -313,12 +276,10 @@ class DependencyJson(TypedDict, total=False):
     job_name: str
     gives_tasks: bool
 
-
 class DirectoryChoiceJson(TypedDict, total=False):
     is_shared: bool
     hosts: list[str]
     hosts_left_out: int
-
 
 class EachFileJson(TypedDict, total=False):
     paths: list[str]
@@ -327,16 +288,12 @@ class EachFileJson(TypedDict, total=False):
     data: DataVersionJson | None
     packed_from: str
 
-
-class EmptyJson(TypedDict, total=False):
-    pass
-
+class EmptyJson(TypedDict, total=False): ...
 
 class EventPageJson(TypedDict, total=False):
     events: list[EventViewJson]
     oldest: int
     latest: int
-
 
 class EventViewJson(TypedDict, total=False):
     index: int
@@ -348,7 +305,6 @@ class EventViewJson(TypedDict, total=False):
     detail: dict[str, str | int | float | bool | None]
     failure: TaskFailureJson | None
 
-
 class ExecGrantedJson(TypedDict, total=False):
     visit: str
     path: str
@@ -357,19 +313,16 @@ class ExecGrantedJson(TypedDict, total=False):
     host: str
     stream: str
 
-
 class ExplanationJson(TypedDict, total=False):
     lines: list[str]
     deadlock: str
     reuse: list[str]
-
 
 class FailedTaskJson(TypedDict, total=False):
     task: str
     host: str
     argument: str
     named_argument: str
-
 
 class FailureGroupJson(TypedDict, total=False):
     id: int
@@ -380,13 +333,11 @@ class FailureGroupJson(TypedDict, total=False):
     error: str
     examples: list[FailedTaskJson]
 
-
 class FailuresJson(TypedDict, total=False):
     total: int
     other: int
     pending: int
     groups: list[FailureGroupJson]
-
 
 class FileChangeJson(TypedDict, total=False):
     name: str
@@ -397,13 +348,11 @@ class FileChangeJson(TypedDict, total=False):
     diff: str
     note: str
 
-
 class FunctionJobJson(TypedDict, total=False):
     id: int
     task_count: int
     grace_s: float
     has_private_workers: bool
-
 
 class GpuHolderJson(TypedDict, total=False):
     task: str
@@ -416,7 +365,6 @@ class GpuHolderJson(TypedDict, total=False):
     memory_bytes: int | None
     idle_s: float
 
-
 class GpuLoadJson(TypedDict, total=False):
     name: str
     busy_percent: float
@@ -426,14 +374,12 @@ class GpuLoadJson(TypedDict, total=False):
     reading_s: float
     foreign_memory_bytes: int
 
-
 class GpuPageJson(TypedDict, total=False):
     gpus: list[GpuViewJson]
     total: int
     offset: int
     states: dict[str, int]
     hides_gpus: bool
-
 
 class GpuViewJson(TypedDict, total=False):
     host: str
@@ -448,31 +394,25 @@ class GpuViewJson(TypedDict, total=False):
     memory_used_bytes: int | None
     holders: list[GpuHolderJson]
 
-
 class GraphCreatedJson(TypedDict, total=False):
     ids: list[int]
     warnings: list[str]
     directories: list[str]
-
 
 class GraphEdgeJson(TypedDict, total=False):
     source: int
     target: int
     when: str
 
-
 class GraphTrialJson(TypedDict, total=False):
     jobs: list[ReuseForecastJson]
-
 
 class GroupChangedJson(TypedDict, total=False):
     hosts: list[str]
     changed: int
 
-
 class GroupListJson(TypedDict, total=False):
     groups: list[GroupViewJson]
-
 
 class GroupViewJson(TypedDict, total=False):
     name: str
@@ -480,11 +420,9 @@ class GroupViewJson(TypedDict, total=False):
     slots: int
     free_slots: int
 
-
 class HealthJson(TypedDict, total=False):
     ok: bool
     detail: str
-
 
 class HeldDataJson(TypedDict, total=False):
     until: float | None
@@ -493,7 +431,6 @@ class HeldDataJson(TypedDict, total=False):
     absent_hosts: list[str]
     checkpoints: list[UnusedCheckpointJson]
     is_of_former_cluster: bool
-
 
 class HistoryBinsJson(TypedDict, total=False):
     oldest: float
@@ -511,17 +448,14 @@ class HistoryBinsJson(TypedDict, total=False):
     marks: list[MarkJson]
     notes: list[str]
 
-
 class HostAcknowledgementJson(TypedDict, total=False):
     host: str
     signature: str
     exit_code: int | None
     output: str
 
-
 class HostAcknowledgementsJson(TypedDict, total=False):
     hosts: list[HostAcknowledgementJson]
-
 
 class HostCodeJson(TypedDict, total=False):
     host: str
@@ -532,20 +466,16 @@ class HostCodeJson(TypedDict, total=False):
     since: float | None
     signature: str
 
-
 class HostCwdJson(TypedDict, total=False):
     path: str
     is_required: bool
-
 
 class HostFileJson(TypedDict, total=False):
     directory: str
     pattern: str
 
-
 class HostListJson(TypedDict, total=False):
     hosts: list[HostViewJson]
-
 
 class HostLoadJson(TypedDict, total=False):
     host: str
@@ -555,36 +485,30 @@ class HostLoadJson(TypedDict, total=False):
     load: LoadJson
     history: LoadHistoryJson | None
 
-
 class HostMapJson(TypedDict, total=False):
     names: list[str]
     states: list[str]
     slots: list[int]
     running: list[int]
 
-
 class HostObstacleJson(TypedDict, total=False):
     name: str
     detail: str
-
 
 class HostPauseJson(TypedDict, total=False):
     at: float
     until: float | None
     by: str
 
-
 class HostProblemJson(TypedDict, total=False):
     check: str
     text: str
     quarantine_s: int
 
-
 class HostRemovalJson(TypedDict, total=False):
     removed: bool
     waits_for: int
     warning: str
-
 
 class HostRevokedJson(TypedDict, total=False):
     host: str
@@ -593,7 +517,6 @@ class HostRevokedJson(TypedDict, total=False):
     changed_lately: list[str]
     keys: list[str]
     jobs: list[int]
-
 
 class HostRowJson(TypedDict, total=False):
     name: str
@@ -611,14 +534,12 @@ class HostRowJson(TypedDict, total=False):
     version: str
     python: str
 
-
 class HostStorageJson(TypedDict, total=False):
     name: str
     kept_bytes: int
     cached_bytes: int
     room_bytes: int
     budget_bytes: int
-
 
 class HostTaskJson(TypedDict, total=False):
     id: str
@@ -630,12 +551,10 @@ class HostTaskJson(TypedDict, total=False):
     cpus: float
     memory_bytes: int
 
-
 class HostTasksJson(TypedDict, total=False):
     total: int
     users: dict[str, int]
     tasks: list[HostTaskJson]
-
 
 class HostViewJson(TypedDict, total=False):
     name: str
@@ -676,7 +595,6 @@ class HostViewJson(TypedDict, total=False):
     limit_methods: dict[str, str]
     actions: list[str]
 
-
 class HostedBlobJson(TypedDict, total=False):
     id: str
     size_bytes: int | None
@@ -687,20 +605,17 @@ class HostedBlobJson(TypedDict, total=False):
     problem: str
     awaits_masters: bool
 
-
 class HostsFoundJson(TypedDict, total=False):
     total: int
     offset: int
     states: dict[str, int]
     hosts: list[HostRowJson]
 
-
 class HubPinJson(TypedDict, total=False):
     commit: str
     listing: str
     private: bool
     pattern: str
-
 
 class IdentityJson(TypedDict, total=False):
     name: str
@@ -715,13 +630,11 @@ class IdentityJson(TypedDict, total=False):
     has_people: bool
     login: str
 
-
 class ImageAnswerJson(TypedDict, total=False):
     machines: list[str]
     image: ImageJson | None
     problem: str
     is_throttled: bool
-
 
 class ImageJson(TypedDict, total=False):
     reference: str
@@ -733,13 +646,11 @@ class ImageJson(TypedDict, total=False):
     skips_entry_point: bool
     samples: dict[str, str]
 
-
 class IntroductionJson(TypedDict, total=False):
     name: str
     url: str
     certificate: str
     ticket: str
-
 
 class InvitedJson(TypedDict, total=False):
     host: str
@@ -747,7 +658,6 @@ class InvitedJson(TypedDict, total=False):
     cluster: str
     masters: list[str]
     authority_sha256: str
-
 
 class IsolationJson(TypedDict, total=False):
     method: str
@@ -757,17 +667,14 @@ class IsolationJson(TypedDict, total=False):
     refuses_personal_jobs: bool
     cannot_seal: bool
 
-
 class JobAddedJson(TypedDict, total=False):
     pending: bool
     version: int
     files: int
     size_bytes: int
 
-
 class JobContentsJson(TypedDict, total=False):
     tasks: list[TaskContentsJson]
-
 
 class JobCreatedJson(TypedDict, total=False):
     id: int
@@ -777,11 +684,9 @@ class JobCreatedJson(TypedDict, total=False):
     directory: str
     lacks_directory: bool
 
-
 class JobCurvesJson(TypedDict, total=False):
     tasks: list[TaskCurvesJson]
     missing: list[str]
-
 
 class JobDirectoriesJson(TypedDict, total=False):
     cwd: str
@@ -798,24 +703,20 @@ class JobDirectoriesJson(TypedDict, total=False):
     own_files_digest: str
     script_digest: str
 
-
 class JobFilesJson(TypedDict, total=False):
     tasks: list[TaskOutputsJson]
     more: bool
-
 
 class JobGraphJson(TypedDict, total=False):
     jobs: list[JobViewJson]
     edges: list[GraphEdgeJson]
     more: bool
 
-
 class JobListJson(TypedDict, total=False):
     jobs: list[JobViewJson]
     more: bool
     next: int | None
     notes: list[str]
-
 
 class JobSpecJson(TypedDict, total=False):
     kind: str
@@ -923,7 +824,6 @@ class JobSpecJson(TypedDict, total=False):
     reuse: bool
     reads: list[str]
 
-
 class JobUsageJson(TypedDict, total=False):
     cpus: float
     memory_bytes: int
@@ -937,7 +837,6 @@ class JobUsageJson(TypedDict, total=False):
     gpu_busy_s: MeasuredJson | None
     peak_gpu_memory_bytes: MeasuredJson | None
     gpu_memory_bytes: int
-
 
 class JobUseJson(TypedDict, total=False):
     job: int
@@ -965,7 +864,6 @@ class JobUseJson(TypedDict, total=False):
     hosts: list[list[Any]]
     gpu_busy_s: float
     gpu_busy_s_by_host: dict[str, float]
-
 
 class JobViewJson(TypedDict, total=False):
     id: int
@@ -1014,11 +912,9 @@ class JobViewJson(TypedDict, total=False):
     lifetimes: list[LifetimeJson]
     warned_tasks: list[WarnedTaskJson]
 
-
 class JobsCancelledJson(TypedDict, total=False):
     cancelled: list[int]
     not_done: list[str]
-
 
 class JobsChangedJson(TypedDict, total=False):
     changed: list[int]
@@ -1026,7 +922,6 @@ class JobsChangedJson(TypedDict, total=False):
     function_jobs: list[FunctionJobJson]
     not_done: list[str]
     storing: list[int]
-
 
 class JobsFoundJson(TypedDict, total=False):
     total: int
@@ -1037,7 +932,6 @@ class JobsFoundJson(TypedDict, total=False):
     notes: list[str]
     best: list[RankedTaskJson]
 
-
 class JobsRemovedJson(TypedDict, total=False):
     removed: list[int]
     freed_bytes: int
@@ -1045,27 +939,22 @@ class JobsRemovedJson(TypedDict, total=False):
     kept: list[int]
     spared: list[int]
 
-
 class LayerJson(TypedDict, total=False):
     digest: str
     size_bytes: int
     blob: str
 
-
 class LeaderViewJson(TypedDict, total=False):
     leader: str
-
 
 class LeftoverFilesJson(TypedDict, total=False):
     count: int
     size_bytes: int
     names: list[str]
 
-
 class LifetimeJson(TypedDict, total=False):
     things: str
     how_long: str
-
 
 class LimitViewJson(TypedDict, total=False):
     kind: str
@@ -1073,10 +962,8 @@ class LimitViewJson(TypedDict, total=False):
     limit: int
     tasks: int
 
-
 class LinesJson(TypedDict, total=False):
     lines: list[str]
-
 
 class LoadFiguresJson(TypedDict, total=False):
     load1: float
@@ -1097,12 +984,10 @@ class LoadFiguresJson(TypedDict, total=False):
     gpu_busy_percent: float
     gpu_memory_used_bytes: float
 
-
 class LoadHistoryJson(TypedDict, total=False):
     began_at: float
     step_s: float
     points: list[LoadPointJson]
-
 
 class LoadJson(TypedDict, total=False):
     load1: float
@@ -1127,11 +1012,9 @@ class LoadJson(TypedDict, total=False):
     network_sent_bytes_per_s: float
     gpus: list[GpuLoadJson]
 
-
 class LoadListJson(TypedDict, total=False):
     hosts: list[HostLoadJson]
     missing: list[str]
-
 
 class LoadPointJson(TypedDict, total=False):
     at: float
@@ -1139,11 +1022,9 @@ class LoadPointJson(TypedDict, total=False):
     mean: LoadFiguresJson
     max: LoadFiguresJson
 
-
 class MailStatusJson(TypedDict, total=False):
     enabled: bool
     failing: bool
-
 
 class MarkJson(TypedDict, total=False):
     at: float
@@ -1151,11 +1032,9 @@ class MarkJson(TypedDict, total=False):
     host: str
     text: str
 
-
 class MarkPageJson(TypedDict, total=False):
     marks: list[MarkJson]
     more: bool
-
 
 class MasterCertificateJson(TypedDict, total=False):
     master: str
@@ -1163,20 +1042,16 @@ class MasterCertificateJson(TypedDict, total=False):
     renews_until: float
     authorities: list[str]
 
-
 class MasterListJson(TypedDict, total=False):
     masters: list[MasterViewJson]
-
 
 class MasterPlaceJson(TypedDict, total=False):
     id: str
     url: str
     raft: str
 
-
 class MasterPlacesJson(TypedDict, total=False):
     masters: list[MasterPlaceJson]
-
 
 class MasterViewJson(TypedDict, total=False):
     id: str
@@ -1190,11 +1065,9 @@ class MasterViewJson(TypedDict, total=False):
     version: str
     backup: BackupViewJson | None
 
-
 class MastersHistoryJson(TypedDict, total=False):
     terms: list[TermJson]
     snapshots: list[MarkJson]
-
 
 class MeasuredJson(TypedDict, total=False):
     count: int
@@ -1202,7 +1075,6 @@ class MeasuredJson(TypedDict, total=False):
     mean: float
     max: float
     max_task: str
-
 
 class MomentJson(TypedDict, total=False):
     at: float
@@ -1216,7 +1088,6 @@ class MomentJson(TypedDict, total=False):
     marks: list[MarkJson]
     notes: list[str]
 
-
 class NewTokenJson(TypedDict, total=False):
     name: str
     role: str
@@ -1224,13 +1095,11 @@ class NewTokenJson(TypedDict, total=False):
     token: str
     expires_at: float
 
-
 class ObstacleJson(TypedDict, total=False):
     id: str
     text: str
     count: int
     hosts: list[HostObstacleJson]
-
 
 class OldJobJson(TypedDict, total=False):
     id: int
@@ -1239,14 +1108,12 @@ class OldJobJson(TypedDict, total=False):
     finished_at: float
     size_bytes: int
 
-
 class OrderViewJson(TypedDict, total=False):
     half_life_s: float
     age_s: float
     limits: list[LimitViewJson]
     users: list[ShareViewJson]
     quotas: list[QuotaViewJson]
-
 
 class OutageJson(TypedDict, total=False):
     task: str
@@ -1256,13 +1123,11 @@ class OutageJson(TypedDict, total=False):
     runs_again: bool
     advice: str
 
-
 class OutputHitsJson(TypedDict, total=False):
     hits: list[list[Any]]
     next: int | None
     size_bytes: int
     note: str
-
 
 class OutputWindowJson(TypedDict, total=False):
     attempt: int
@@ -1277,11 +1142,9 @@ class OutputWindowJson(TypedDict, total=False):
     stderr: list[int]
     gap_at: int | None
 
-
 class OutsideImageJson(TypedDict, total=False):
     directories: list[str]
     submit_directory: SubmitDirectoryJson | None
-
 
 class OverviewJson(TypedDict, total=False):
     cluster: str
@@ -1297,7 +1160,6 @@ class OverviewJson(TypedDict, total=False):
     slots: int
     used_slots: float
 
-
 class OwnerPolicyJson(TypedDict, total=False):
     idle_s: float
     cpu_percent: float
@@ -1309,13 +1171,11 @@ class OwnerPolicyJson(TypedDict, total=False):
     requeue_s: float | None
     requeue_all: bool
 
-
 class ParentJson(TypedDict, total=False):
     job: int
     task: int
     attempt: int
     fence: int
-
 
 class PastHostJson(TypedDict, total=False):
     name: str
@@ -1324,13 +1184,11 @@ class PastHostJson(TypedDict, total=False):
     slots: int
     running: int
 
-
 class PastJobJson(TypedDict, total=False):
     id: int
     name: str
     user: str
     running: int
-
 
 class PastTaskJson(TypedDict, total=False):
     id: str
@@ -1340,12 +1198,10 @@ class PastTaskJson(TypedDict, total=False):
     finished_at: float | None
     state: str
 
-
 class PayloadJson(TypedDict, total=False):
     inline: str
     digest: str
     size_bytes: int
-
 
 class PlatformImageJson(TypedDict, total=False):
     machine: str
@@ -1356,14 +1212,12 @@ class PlatformImageJson(TypedDict, total=False):
     working_directory: str
     user: str
 
-
 class PlatformNeedsJson(TypedDict, total=False):
     machine: str
     libc: str
     unreachable: list[str]
     needs_python: bool
     is_installed: bool
-
 
 class ProcessViewJson(TypedDict, total=False):
     task: str
@@ -1381,17 +1235,14 @@ class ProcessViewJson(TypedDict, total=False):
     gpu_percent: float | None
     gpu_memory_bytes: int | None
 
-
 class ProcessesJson(TypedDict, total=False):
     processes: list[ProcessViewJson]
     missing: list[str]
-
 
 class ProgressJson(TypedDict, total=False):
     fraction: float | None
     ends_at: float | None
     values: dict[str, float | None]
-
 
 class ProjectJson(TypedDict, total=False):
     source: PayloadJson | None
@@ -1410,19 +1261,16 @@ class ProjectJson(TypedDict, total=False):
     has_build_settings: bool
     is_partial: bool
 
-
 class QueuePageJson(TypedDict, total=False):
     total: int
     offset: int
     jobs: list[JobViewJson]
-
 
 class QuotaViewJson(TypedDict, total=False):
     kind: str
     name: str
     most: dict[str, float]
     used: dict[str, float]
-
 
 class RankedTaskJson(TypedDict, total=False):
     task: str
@@ -1441,7 +1289,6 @@ class RankedTaskJson(TypedDict, total=False):
     parameters: dict[str, str]
     caveat: str
 
-
 class RankedTasksJson(TypedDict, total=False):
     names: list[str]
     total: int
@@ -1449,20 +1296,16 @@ class RankedTasksJson(TypedDict, total=False):
     tasks: list[RankedTaskJson]
     notes: list[str]
 
-
 class RatesViewJson(TypedDict, total=False):
     finished_per_s: float
     submitted_per_s: float
-
 
 class ResultFileJson(TypedDict, total=False):
     name: str
     size_bytes: int
 
-
 class RetriedJson(TypedDict, total=False):
     hosts: list[str]
-
 
 class ReuseForecastJson(TypedDict, total=False):
     name: str
@@ -1471,10 +1314,8 @@ class ReuseForecastJson(TypedDict, total=False):
     running: int
     lines: list[str]
 
-
 class ScheduleListJson(TypedDict, total=False):
     schedules: list[ScheduleViewJson]
-
 
 class ScheduleViewJson(TypedDict, total=False):
     name: str
@@ -1496,7 +1337,6 @@ class ScheduleViewJson(TypedDict, total=False):
     directory: str
     problem: str
 
-
 class ScriptJson(TypedDict, total=False):
     name: str
     text: PayloadJson
@@ -1504,7 +1344,6 @@ class ScriptJson(TypedDict, total=False):
     place: str
     beside: str
     packages: list[str]
-
 
 class ShareViewJson(TypedDict, total=False):
     user: str
@@ -1514,27 +1353,22 @@ class ShareViewJson(TypedDict, total=False):
     tasks: int
     waiting: int
 
-
 class SignInCodeJson(TypedDict, total=False):
     code: str
     expires_at: float
-
 
 class SignedInJson(TypedDict, total=False):
     token: str
     expires_at: float
 
-
 class SignedOutJson(TypedDict, total=False):
     ended: bool
-
 
 class SlurmArrayJson(TypedDict, total=False):
     count: int
     first: int
     last: int
     step: int
-
 
 class SlurmScriptJson(TypedDict, total=False):
     path: str
@@ -1555,17 +1389,14 @@ class SlurmScriptJson(TypedDict, total=False):
     umask: int | None
     limits: dict[str, str]
 
-
 class SlurmSettingsJson(TypedDict, total=False):
     cluster: str
     translations: dict[str, str]
-
 
 class SlurmSignalJson(TypedDict, total=False):
     is_for_script: bool
     name: str
     before_s: int
-
 
 class SourceResultJson(TypedDict, total=False):
     key: int
@@ -1573,7 +1404,6 @@ class SourceResultJson(TypedDict, total=False):
     task: int
     result: PayloadJson
     on_host_only: bool
-
 
 class StorageViewJson(TypedDict, total=False):
     copies: int
@@ -1592,7 +1422,6 @@ class StorageViewJson(TypedDict, total=False):
     awaiting_room: dict[str, int]
     held_after_restore: HeldDataJson | None
 
-
 class StoredCallJson(TypedDict, total=False):
     python: str
     function: str
@@ -1609,7 +1438,6 @@ class StoredCallJson(TypedDict, total=False):
     start: str
     emptied: list[str]
 
-
 class StoredItemJson(TypedDict, total=False):
     kind: str
     id: str
@@ -1620,7 +1448,6 @@ class StoredItemJson(TypedDict, total=False):
     shared_bytes: int
     shared_with: list[str]
 
-
 class SubmitDirectoryJson(TypedDict, total=False):
     path: str
     inode: int
@@ -1629,7 +1456,6 @@ class SubmitDirectoryJson(TypedDict, total=False):
     umask: int | None
     uid: int
     is_shared: bool | None
-
 
 class SummaryJson(TypedDict, total=False):
     cluster: str
@@ -1649,18 +1475,15 @@ class SummaryJson(TypedDict, total=False):
     troubled: list[HostRowJson]
     code_index: int
 
-
 class SweepJson(TypedDict, total=False):
     names: list[str]
     total: int
     offset: int
     tasks: list[TaskProgressJson]
 
-
 class TaskArgumentJson(TypedDict, total=False):
     argument: str
     named_argument: str
-
 
 class TaskContentsJson(TypedDict, total=False):
     index: int
@@ -1668,7 +1491,6 @@ class TaskContentsJson(TypedDict, total=False):
     result: str | None
     stdout: str | None
     stderr: str | None
-
 
 class TaskCountsJson(TypedDict, total=False):
     total: int
@@ -1681,14 +1503,12 @@ class TaskCountsJson(TypedDict, total=False):
     pruned: int
     reused: int
 
-
 class TaskCurvesJson(TypedDict, total=False):
     task: str
     curves: dict[str, list[list[Any]]]
     cpus: list[list[Any]]
     memory_bytes: list[list[Any]]
     lines: list[CurveLineJson]
-
 
 class TaskFailureJson(TypedDict, total=False):
     task: str
@@ -1705,17 +1525,14 @@ class TaskFailureJson(TypedDict, total=False):
     error_code: str
     memory_bytes: int
 
-
 class TaskFilesJson(TypedDict, total=False):
     files: list[ResultFileJson]
     more: bool
     links: dict[str, str]
 
-
 class TaskListJson(TypedDict, total=False):
     tasks: list[TaskViewJson]
     more: bool
-
 
 class TaskMapJson(TypedDict, total=False):
     first: int
@@ -1723,13 +1540,11 @@ class TaskMapJson(TypedDict, total=False):
     per_cell: int
     states: dict[str, list[int]]
 
-
 class TaskOutputsJson(TypedDict, total=False):
     task: str
     index: int
     size_bytes: int
     files_name: str
-
 
 class TaskProgressJson(TypedDict, total=False):
     task: str
@@ -1742,7 +1557,6 @@ class TaskProgressJson(TypedDict, total=False):
     started_at: float | None
     finished_at: float | None
     array_index: int | None
-
 
 class TaskViewJson(TypedDict, total=False):
     id: str
@@ -1786,22 +1600,17 @@ class TaskViewJson(TypedDict, total=False):
     files_name: str
     reused_from: str
 
-
 class TasksAddedJson(TypedDict, total=False):
     first: int
-
 
 class TasksCancelledJson(TypedDict, total=False):
     cancelled: list[str]
 
-
 class TasksPrunedJson(TypedDict, total=False):
     pruned: list[str]
 
-
 class TasksReachedJson(TypedDict, total=False):
     count: int
-
 
 class TermJson(TypedDict, total=False):
     term: int
@@ -1809,7 +1618,6 @@ class TermJson(TypedDict, total=False):
     since: float
     until: float | None
     gap_s: float | None
-
 
 class TimelineJson(TypedDict, total=False):
     submitted_at: float
@@ -1823,17 +1631,14 @@ class TimelineJson(TypedDict, total=False):
     succeeded: list[int]
     failed: list[int]
 
-
 class TokenViewJson(TypedDict, total=False):
     id: str
     created_at: float
     expires_at: float
     used_at: float | None
 
-
 class TokensRevokedJson(TypedDict, total=False):
     revoked: list[str]
-
 
 class TrialViewJson(TypedDict, total=False):
     tasks: int
@@ -1847,7 +1652,6 @@ class TrialViewJson(TypedDict, total=False):
     command_line: str
     reuse: ReuseForecastJson | None
 
-
 class TrustViewJson(TypedDict, total=False):
     certificates: list[MasterCertificateJson]
     revoked: list[str]
@@ -1856,7 +1660,6 @@ class TrustViewJson(TypedDict, total=False):
     clones: dict[str, str]
     doubled: list[list[str]]
     turned_away: list[str]
-
 
 class UnusedCheckpointJson(TypedDict, total=False):
     job: int
@@ -1868,20 +1671,16 @@ class UnusedCheckpointJson(TypedDict, total=False):
     digest: str
     is_missing: bool
 
-
 class UploadStateJson(TypedDict, total=False):
     missing: list[int]
     pending: bool
 
-
 class UserListJson(TypedDict, total=False):
     users: list[UserViewJson]
-
 
 class UserRemovalJson(TypedDict, total=False):
     jobs: list[int]
     schedules: list[str]
-
 
 class UserStorageJson(TypedDict, total=False):
     user: str
@@ -1894,7 +1693,6 @@ class UserStorageJson(TypedDict, total=False):
     old_bytes: int
     next_to_go: list[OldJobJson]
 
-
 class UserViewJson(TypedDict, total=False):
     name: str
     role: str
@@ -1904,10 +1702,8 @@ class UserViewJson(TypedDict, total=False):
     tokens: list[TokenViewJson]
     actions: list[str]
 
-
 class VersionAddedJson(TypedDict, total=False):
     version: int
-
 
 class VersionViewJson(TypedDict, total=False):
     version: int
@@ -1916,25 +1712,20 @@ class VersionViewJson(TypedDict, total=False):
     size_bytes: int
     digest: str
 
-
 class WarnedTaskJson(TypedDict, total=False):
     task: int
     warnings: list[str]
 
-
 class WebhookListJson(TypedDict, total=False):
     webhooks: list[WebhookViewJson]
-
 
 class WebhookSavedJson(TypedDict, total=False):
     webhook: WebhookViewJson
     secret: str
 
-
 class WebhookTestedJson(TypedDict, total=False):
     id: int
     problem: str
-
 
 class WebhookViewJson(TypedDict, total=False):
     name: str
@@ -1954,7 +1745,6 @@ class WebhookViewJson(TypedDict, total=False):
     error: str
     failing_since: float | None
     has_dropped: bool
-
 
 class WhyWaitingJson(TypedDict, total=False):
     job: int
@@ -1978,7 +1768,6 @@ class WhyWaitingJson(TypedDict, total=False):
     warnings: list[str]
     refusal: str
     reuses: bool
-
 
 class WorkersEndedJson(TypedDict, total=False):
     lines: list[str]
