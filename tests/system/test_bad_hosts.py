@@ -17,14 +17,14 @@ from typing import Any
 
 import pytest
 
-from chaos.requirements import faketime_library
+from chaos import shifted_clock
 from depalma import Client, LocalCluster
 from depalma.model import HostView
 from tests.support.gpus import GPU_IS_LOST, Device, Nvml
 from tests.system.calm import CALM, START_S
 from tests.system.conftest import Ctl, _wait_until
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0 or not faketime_library(), reason="needs root and faketime")
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 
 
 def run(*argv: str | Path) -> None:
@@ -201,14 +201,10 @@ def test_script_directory_and_python(h1: BadHost) -> None:
     h1.becomes("up")
 
 
-def test_a_wrong_clock_and_a_lost_gpu(h1: BadHost, client: Client) -> None:
+def test_a_wrong_clock_and_a_lost_gpu(h1: BadHost, client: Client, tmp_path: Path) -> None:
     h1.stop()
-    # Not ahead: libfaketime takes the offset from alarms too, which are then negative in the first hour after boot.
-    h1.start(LD_PRELOAD=str(faketime_library()), FAKETIME="-3600", FAKETIME_DONT_FAKE_MONOTONIC="1")
+    h1.start(LD_PRELOAD=str(shifted_clock.build(tmp_path / "clock.so", -3600)))
     h1.becomes("suspect", "(clock)", "behind")
-    h1.agent.kill()  # `time.sleep` of an orderly stop fails under libfaketime
-    for left in Path("/dev/shm").glob(f"*faketime_*_{h1.agent.pid}"):
-        left.unlink()
     h1.stop()
     client.set_host("h1", gpus=1)
     nvml = Nvml(h1.home / "driver", Device("GPU-0", "A card", 8, error=GPU_IS_LOST))
