@@ -206,7 +206,7 @@ class JobOptions(ChangeOptions, total=False):
     checkpoint_every_s: float
     """Make a version of the checkpoint this often, once its files have stopped changing. Default: never."""
     checkpoint_exit_code: int
-    """A command that exits with this code has its checkpoint committed, and runs again. Default: none."""
+    """If a command exits with this code, a version of its checkpoint is made, and it runs again. Default: none."""
     signal: str | int
     """The warning before an eviction or the time limit. `"USR1@120"` sends SIGUSR1 two minutes before. Default:
     none."""

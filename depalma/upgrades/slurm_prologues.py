@@ -34,13 +34,15 @@ def without_stored_variables(earlier: JobSpec, copy: JobSpec, stated: Collection
 
 
 def fitted_to_prologue(earlier: JobSpec, copy: JobSpec, *, has_new_array: bool) -> JobSpec:
-    """Returns a copy whose variables tell it of its own time, memory and group. Errors: ValueError."""
+    """Returns a copy whose variables tell it of its own time, memory and group.
+
+    Errors: ValueError, with the beginning of a sentence that names the changes which need a new script.
+    """
     changed = [option for field, option in _STORED_OPTIONS.items() if getattr(copy, field) != getattr(earlier, field)]
     changed += ["--image"] if (copy.image is None) != (earlier.image is None) else []
     changed += ["--array"] if has_new_array and not _is_part_of(earlier, copy) else []
     if changed:
-        why = f"its Slurm script was stored with its {' and '.join(changed)}"
-        raise ValueError(f"{why}; for others, name the script again")
+        raise ValueError(f"to change {' and '.join(changed)} of this Slurm job")
     env = dict(copy.env)
     if copy.timeout_s != earlier.timeout_s:
         env["SLURM_DEPALMA_LIMIT_S"] = str(int(copy.timeout_s))

@@ -690,7 +690,7 @@ def test_the_copy_of_a_slurm_job_treats_a_new_image_as_sbatch_would(ctl, image, 
     (tmp_path / "job.sh").write_text("#!/bin/sh\n#SBATCH --output=out --error=err\necho $A $B $C\n")
     job = ctl("sbatch", "--parsable", "--wait", "job.sh", env=dict.fromkeys("ABC", "mine")).stdout.strip()
 
-    assert "name the script again" in ctl("submit", "--like", job, "--image", first, code=5).stderr
+    assert "give the script again" in ctl("submit", "--like", job, "--image", first, code=5).stderr
     script_text = (tmp_path / "job.sh").read_text()
     (tmp_path / "job.sh").write_text(script_text.replace("#SBATCH", "#SBATCH --no-container-entrypoint"))
     copy = "--like", job, "--image", first, "--env", "B=named"

@@ -690,10 +690,15 @@ class Monitor:
     # ------------------------------------------------------------ deadlines
 
     def _expire_if_due(self) -> None:
-        """Enforces the deadlines: kills single tasks at an early one, and everything at the last one."""
+        """Kills the tasks whose lease has ended.
+
+        Long attempts have leases of their own, which outlast the host's. As long as one of these holds, tasks are
+        killed one by one. When the last lease has ended, every process is killed, whether it belongs to a task or not.
+        """
         self.keep_up()  # A renewal may be waiting.
         now = boottime()
-        if not 0 < self.due_s <= now:
+        has_a_lease_ended = 0 < self.due_s <= now
+        if not has_a_lease_ended:
             return
         if now < self.deadlines.last_s:
             self._expire_some(now)

@@ -28,10 +28,10 @@ def _check_stored_script(earlier: JobSpec, copy: JobSpec) -> None:
     """A script is stored apart from the project. Up to 0.7, it was stored together with its interpreter."""
     source = copy.project and copy.project.source
     if source and source != (earlier.project and earlier.project.source):
-        raise Problem("bad_field", "the copy would run its stored script, without your edits; name the script again")
+        raise Problem("bad_field", "the copy would run its stored script, without your edits; give the script again")
     may_name_python = copy.script is True and not first_word(copy).endswith(_SHELL_SUFFIXES)
     if may_name_python and _interpreter(copy) != _interpreter(earlier):
-        raise Problem("bad_field", "the script was stored with its Python; for another one, name the script again")
+        raise Problem("bad_field", "the script was stored with its Python; for another one, give the script again")
 
 
 def _check_stored_function(earlier: JobSpec, copy: JobSpec) -> None:

@@ -47,10 +47,14 @@ def fitted_to_slurm(job: Job, copy: JobSpec, asked: Mapping[str, Any]) -> JobSpe
         try:
             copy = fitted_to_prologue(earlier, copy, has_new_array=has_new_array)
         except ValueError as error:
-            raise Problem("bad_field", f"job {job.id}: {error}") from None
+            raise Problem("bad_field", f"{error}, {_give_again(job)}") from None
     else:
         copy = _with_stored_options(job, copy)
     return _without_exports(_with_layout_of(job, copy, has_new_array=has_new_array), asked.get("env", ()))
+
+
+def _give_again(job: Job) -> str:
+    return f"give the script again: `depalmactl submit --like {job.id} SCRIPT`"
 
 
 def _with_stored_options(job: Job, copy: JobSpec) -> JobSpec:
@@ -59,11 +63,11 @@ def _with_stored_options(job: Job, copy: JobSpec) -> JobSpec:
     if slurm is None:
         return copy
     if slurm.nodes > 1 and copy.hosts != slurm.nodes:
-        why = f"the Slurm script of job {job.id} has {slurm.nodes} nodes"
-        raise Problem("bad_field", f"{why}; for others, change its #SBATCH lines and name the script again")
+        why = f"the Slurm script of job {job.id} asks for {slurm.nodes} nodes"
+        raise Problem("bad_field", f"{why}; to change that, edit its #SBATCH lines and {_give_again(job)}")
     if (copy.image or earlier.image) and not (copy.image and earlier.image and copy.cwd == earlier.cwd):
         why = f"the paths that the Slurm script of job {job.id} reaches from an image were chosen at its submission"
-        raise Problem("bad_field", f"{why}; name the script again")
+        raise Problem("bad_field", f"{why}; to change the image or the directory, {_give_again(job)}")
     if copy.group != earlier.group:
         slurm = replace(slurm, options={name: value for name, value in slurm.options.items() if name != "partition"})
     return replace(copy, slurm_script=slurm)

@@ -17,7 +17,7 @@ import urllib.request
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
 from functools import cache
-from typing import Any
+from typing import Any, NamedTuple
 
 import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
@@ -60,9 +60,17 @@ AHEAD = 100
 #: The error of a refused test mail stays for so long at least, so that `webhook test` sees it before the next success.
 REFUSED_TEST_S = 3.0
 
-#: (name, epoch, last id that was delivered, what is wrong, whether that has made it give up that id)
-Note = tuple[str, int, int, str, bool]
 Found = list[tuple[Any, Any, int, str, Any]]
+
+
+class Note(NamedTuple):
+    """How far the delivery to one webhook has got."""
+
+    name: str
+    epoch: int
+    delivered: int  #: the last id that needs no more tries
+    error: str
+    is_dropped: bool = False  #: that id was given up because of the error
 
 
 class WebhookDeliveries:
@@ -110,7 +118,7 @@ class WebhookDeliveries:
 
     def _note(self, note: Note) -> None:
         """Queues a webhook's progress for the next log command, in place of its earlier progress."""
-        self._notes[note[0]] = note
+        self._notes[note.name] = note
         self._noted.set()
 
     async def _record(self) -> None:
@@ -119,8 +127,8 @@ class WebhookDeliveries:
             await self._noted.wait()
             self._noted.clear()
             notes, self._notes = self._notes, {}
-            targets = tuple(note[:4] for note in notes.values())
-            dropping = tuple(name for name, note in notes.items() if note[4])
+            targets = tuple((note.name, note.epoch, note.delivered, note.error) for note in notes.values())
+            dropping = tuple(note.name for note in notes.values() if note.is_dropped)
             try:
                 await self._context.execute(DeliverWebhooks(targets, self._context.wall(), dropping))
             except (NotLeader, OutcomeUnknown) as error:
@@ -183,13 +191,13 @@ class WebhookDelivery:
         if not error or outcome.is_dropped:
             self._position, self._failures = number, 0
             self._ahead.popleft()
-            self._note((self._name, self._epoch, number, error, outcome.is_dropped))
+            self._note(Note(self._name, self._epoch, number, error, outcome.is_dropped))
             if error and event.kind == "webhook.tested":
                 await self._pause(REFUSED_TEST_S)
             return
         self._failures += 1
         if (webhook.delivered, webhook.error) != (self._position, error):
-            self._note((self._name, self._epoch, self._position, error, False))
+            self._note(Note(self._name, self._epoch, self._position, error))
         pause = pause_s(self._failures, random.random(), outcome.retry_after_s)
         log.info("webhook %s: id %d, try %d: %s; next in %.1f s", self._name, number, self._failures, error, pause)
         await self._pause(pause)

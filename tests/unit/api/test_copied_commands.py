@@ -158,7 +158,8 @@ async def test_a_slurm_script_that_0_7_has_stored_is_copied_as_it_is_or_replaced
     await asyncio.to_thread(lab.client.post, "/v1/jobs", old)
     await ctl("submit --like 2 --timeout 1h --array 1-2")
     assert (lab.newest().script, lab.newest().env["SLURM_DEPALMA_LIMIT_S"]) == (True, "3600")
-    assert "with its --cpus and --array; for others" in await ctl("submit --like 2 --cpus 2 --array 0-9", 5)
+    advice = "change --cpus and --array of this Slurm job, give the script again: `depalmactl submit --like 2 SCRIPT`"
+    assert advice in await ctl("submit --like 2 --cpus 2 --array 0-9", 5)
     assert "name it again" in await ctl("submit --like 2 --input abc", 5)
     await write_script("#SBATCH -c 2")
     await ctl("submit --like 2 t.sh")
