@@ -64,7 +64,6 @@ from depalma.model.protocols.agents import (
     Started,
     ToAgent,
     ToEnvironments,
-    ToExecSession,
     ToStream,
     Welcome,
     WorkersEnded,
@@ -623,8 +622,6 @@ class Agent:
             self.spawn(self._answer_rank_files(frame))
         elif isinstance(frame, Question):
             self._parts.leader_queries.ask(frame)
-        elif isinstance(frame, ToExecSession):
-            self._parts.exec_sessions.take(frame)
         elif isinstance(frame, ToStream):
             self._parts.streams.take(url, frame)
         elif isinstance(frame, ToEnvironments):

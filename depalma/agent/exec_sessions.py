@@ -23,8 +23,6 @@ import time
 from collections.abc import Callable, Iterator
 from tty import setraw
 
-from msgspec.structs import replace
-
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.directory.agent_directory import UNTRUSTED
@@ -40,27 +38,18 @@ from depalma.agent.terminals.feature import viewer
 from depalma.common.streams.stream import Stream
 from depalma.model import AttemptRef
 from depalma.model.protocols import exec_sessions as talk
-from depalma.model.protocols.agents import (
-    CloseExec,
-    ExecEnded,
-    ExecMessage,
-    FromExecSession,
-    OpenExec,
-    OpenTerminal,
-    ToExecSession,
-)
+from depalma.model.protocols.agents import OpenExec, OpenTerminal
 from depalma.model.protocols.exec_sessions import (
-    LARGE,
+    MAX_DATA_BYTES,
     MAX_SIDE,
-    PER_HOST,
     SIGNALS,
-    SMALL,
     STDERR,
     STDOUT,
+    TERMINAL_WINDOW_BYTES,
+    WINDOW_BYTES,
     Exited,
     InFlight,
     ProtocolViolation,
-    Sizes,
 )
 from depalma.model.protocols.ssh import SSH_SERVER
 
@@ -131,28 +120,16 @@ class StandardStreams:
 class ExecSession:
     """One process inside a task, and the messages between it and its user."""
 
-    def __init__(
-        self,
-        number: int,
-        key: int,
-        ref: AttemptRef,
-        send: Callable[[FromExecSession], None],
-        sizes: Sizes,
-        *,
-        tty: bool,
-    ) -> None:
-        self.number = number
+    def __init__(self, key: int, ref: AttemptRef, user: Stream, *, tty: bool) -> None:
         self.key = key
         self.ref = ref
         self.end_reason = ""  #: if it did not end by itself
         self.marker = ""  #: the file that tells a worker that its task has exec sessions
         self.closed = False  #: the user is gone
         self.streams = StandardStreams(tty=tty)
-        self._send = send
+        self._user = user
         self._exited: Exited | None = None  #: once the process and all that it started are dead
-        self.sizes = sizes
-        # After Ctrl-C a terminal still shows all that was under way.
-        self._out, self._in = InFlight(SMALL if tty else sizes), InFlight(sizes)
+        self._out, self._in = InFlight(TERMINAL_WINDOW_BYTES if tty else WINDOW_BYTES), InFlight()
         self._input = bytearray()
         self._input_ended = False
         self._signals: tuple[int, int] = (0, 0)  #: second, and how many came in it
@@ -166,7 +143,7 @@ class ExecSession:
 
     def _readable(self, fd: int) -> None:
         """Sends the user as much of the process's output as the flow-control window allows; pauses if that is full."""
-        room = min(self.sizes.chunk_bytes, self._out.room_bytes)
+        room = min(MAX_DATA_BYTES, self._out.room_bytes)
         if not room:
             for each in self.streams.reading:
                 asyncio.get_running_loop().remove_reader(each)
@@ -205,7 +182,7 @@ class ExecSession:
         """Sends the exit and closes the session, once the process is dead and all its output has been sent."""
         if self._exited is not None and not self.streams.reading and not self.closed:
             self._tell(self._exited)
-            self._send(ExecEnded(self.number))
+            self._user.finish()
             self.close()
 
     def close(self) -> None:
@@ -215,7 +192,7 @@ class ExecSession:
 
     def _tell(self, message: talk.FromTask) -> None:
         if not self.closed:
-            self._send(ExecMessage(self.number, talk.encode(message)))
+            self._user.send(talk.encode(message))
 
     # ------------------------------------------------------------ in
 
@@ -250,7 +227,7 @@ class ExecSession:
         taken = len(self._input)
         if fd >= 0 and self._input:
             try:
-                taken = os.write(fd, self._input[: self.sizes.chunk_bytes])
+                taken = os.write(fd, self._input[:MAX_DATA_BYTES])
             except BlockingIOError:
                 taken = 0
             except OSError:
@@ -279,91 +256,63 @@ class ExecSession:
 
 
 class ExecSessions:
-    """The exec sessions of this host. `send` takes frames for the leader that give way to all others."""
+    """The exec sessions of this host."""
 
-    def __init__(
-        self, runner: Runner, link: MonitorLink, core: AgentCore, send: Callable[[FromExecSession], None]
-    ) -> None:
+    def __init__(self, runner: Runner, link: MonitorLink, core: AgentCore) -> None:
         self._runner = runner
         self._link = link
         self._core = core
-        self._send = send
         self._by_key: dict[int, ExecSession] = {}  #: those of which something may live
-        self._by_number: dict[int, ExecSession] = {}  #: those that have a user
-        self._streams: dict[int, Stream] = {}  #: by the number of their session
-        self._stream_numbers = itertools.count(-1, -1)  #: the leader's numbers are positive
+        self._with_stream: set[ExecSession] = set()  #: those whose stream is not over
         self._keys = itertools.count(_FIRST_KEY)
         self._markers: set[str] = set()
 
-    # ------------------------------------------------------------ from the leader
-
-    def take(self, frame: ToExecSession) -> None:
-        """Handles a frame of the leader, or of a user through it."""
-        if isinstance(frame, OpenExec):
-            try:
-                self._open(frame)
-            except (ProtocolViolation, OSError, ValueError, RuntimeError) as error:
-                self._remove_markers()
-                self._refuse(frame.session, printable(str(error)))
-            self._link.flush()
-            return
-        session = self._by_number.get(frame.session)
-        if session is None:
-            return
-        if isinstance(frame, CloseExec):
-            self._end(session)
-        else:
-            try:
-                message = talk.from_user(frame.message, session.sizes)
-                if isinstance(message, talk.Data) and session.ref in self._core.attempts:
-                    self._core.attempts[session.ref].was_used = True
-                session.take(message, lambda number: self._signal(session, number))
-            except ProtocolViolation as error:
-                log.warning("a session of task %d.%d ends: %s", *session.ref[:2], error)
-                self._refuse(session.number, f"what came from the user was refused: {error}")
-                self._end(session)
-        self._link.flush()
+    # ------------------------------------------------------------ from the user
 
     @contextlib.contextmanager
     def over_stream(self, stream: Stream, wanted: OpenExec) -> Iterator[None]:
         """Runs a session whose messages a stream carries, and ends it afterwards."""
-        number = next(self._stream_numbers)
-        self._streams[number] = stream
-        stream.on_message = lambda message: self.take(ExecMessage(number, bytes(message)))
-        self.take(replace(wanted, session=number))
+        try:
+            session = self._open(wanted, stream)
+        except (ProtocolViolation, OSError, ValueError, RuntimeError) as error:
+            self._remove_markers()
+            _refuse(stream, printable(str(error)))
+            session = None
+        self._link.flush()
+        if session is None:
+            yield
+            return
+        stream.on_message = lambda message: self._take(session, stream, message)
+        self._with_stream.add(session)
         try:
             yield
         finally:
-            self.take(CloseExec(number))
-            del self._streams[number]
+            self._with_stream.discard(session)
+            self._end(session)
+            self._link.flush()
 
-    def _send_frame(self, frame: FromExecSession) -> None:
-        """Sends a frame over the session's stream if it has one, and otherwise through the leader."""
-        if isinstance(frame, ExecEnded):
-            self._by_number.pop(frame.session, None)
-        stream = self._streams.get(frame.session)
-        if stream is None:
-            self._send(frame)
-        elif isinstance(frame, ExecEnded):
-            stream.finish()
-        else:
-            stream.send(frame.message)
+    def _take(self, session: ExecSession, stream: Stream, data: memoryview) -> None:
+        """Handles a message of the user. One that breaks the protocol ends the session."""
+        if session.closed:
+            return
+        try:
+            message = talk.from_user(data)
+            if isinstance(message, talk.Data) and session.ref in self._core.attempts:
+                self._core.attempts[session.ref].was_used = True
+            session.take(message, lambda number: self._signal(session, number))
+        except ProtocolViolation as error:
+            log.warning("a session of task %d.%d ends: %s", *session.ref[:2], error)
+            _refuse(stream, f"what came from the user was refused: {error}")
+            self._end(session)
+        self._link.flush()
 
-    def _refuse(self, number: int, error: str) -> None:
-        """Tells a session's user the error, as an exit without a code, and then that the session is over."""
-        self._send_frame(ExecMessage(number, talk.encode(Exited(None, error))))
-        self._send_frame(ExecEnded(number))
-
-    def _open(self, frame: OpenExec) -> None:
+    def _open(self, frame: OpenExec, stream: Stream) -> ExecSession:
         """Starts a session's process inside its task.
 
         Errors: ProtocolViolation, OSError, ValueError, RuntimeError; their words are for the user.
         """
         ref = (frame.job, frame.task, frame.attempt)
         name = f"task {frame.job}.{frame.task}"
-        has_stream = frame.session in self._streams
-        if not has_stream and sum(each.number >= 0 for each in self._by_key.values()) >= PER_HOST:
-            raise ProtocolViolation(f"there are {PER_HOST} exec sessions on this host already, the most at once")
         attempt = self._core.attempts.get(ref)
         if attempt is None or attempt.state != "sent":
             raise ProtocolViolation(f"{name} does not run any more, or not yet")
@@ -378,8 +327,7 @@ class ExecSessions:
         words, variables, cwd = program.encoded_argv, program.encoded_variables, program.cwd or plan.scratch
         isolated = attempt.worker_key is not None and attempt.worker_key.isolated
         inherited = self._runner.inherited_environment(plan)
-        sizes = LARGE if has_stream else SMALL
-        session = ExecSession(frame.session, next(self._keys), ref, self._send_frame, sizes, tty=frame.tty)
+        session = ExecSession(next(self._keys), ref, stream, tty=frame.tty)
         session.marker = marker
         attempt.was_used = True
         if isinstance(frame, OpenTerminal):
@@ -389,7 +337,8 @@ class ExecSessions:
             session.key, task_key, words, inherited, variables, cwd, session.streams.terminal, isolated
         )
         self._link.send(request, *session.streams.far_ends)
-        self._by_key[session.key] = self._by_number[session.number] = session
+        self._by_key[session.key] = session
+        return session
 
     def _process_of(self, ref: AttemptRef) -> tuple[int, str, str] | None:
         """Returns the monitor's key for an attempt's process, its slot's name and its worker's marker file, or None.
@@ -435,7 +384,7 @@ class ExecSessions:
 
     def show_on_terminals(self, ref: AttemptRef, line: str) -> None:
         """Shows a line to those who have a terminal in an attempt."""
-        for session in self._by_number.values():
+        for session in self._with_stream:
             if session.ref == ref and session.streams.terminal:
                 session.show(f"\r\n{line}\r\n".encode())
 
@@ -453,20 +402,18 @@ class ExecSessions:
         self._link.send(msg.SignalSession(session.key, number))
 
     def _end(self, session: ExecSession) -> None:
-        """Ends a session whose user is gone."""
-        self._by_number.pop(session.number, None)
-        session.close()
-        self._link.send(msg.Kill(session.key, _GRACE_S))
+        """Ends a session whose user is gone, unless it has ended already."""
+        if not session.closed:
+            session.close()
+            self._link.send(msg.Kill(session.key, _GRACE_S))
 
     def look(self) -> None:
-        """Ends the sessions of attempts that have ended, and without a leader those that have no stream."""
-        if not self._by_number:
+        """Ends the sessions of attempts that have ended."""
+        if not self._with_stream:
             return
-        for session in list(self._by_number.values()):
+        for session in self._with_stream:
             attempt = self._core.attempts.get(session.ref)
-            if not self._core.connected and session.number not in self._streams:
-                self._end(session)
-            elif (attempt is None or attempt.state != "sent") and not session.end_reason:
+            if (attempt is None or attempt.state != "sent") and not (session.end_reason or session.closed):
                 session.end_reason = _task_ended(session.ref)
                 self._link.send(msg.Kill(session.key, 0.0))
         self._link.flush()
@@ -481,11 +428,17 @@ class ExecSessions:
 
     def forget_all(self) -> None:
         """Forgets all sessions: everything was killed, or is about to be, and no leader can be told."""
-        for session in (*self._by_key.values(), *self._by_number.values()):
+        for session in (*self._by_key.values(), *self._with_stream):
             session.close()
         self._by_key.clear()
-        self._by_number.clear()
+        self._with_stream.clear()
         self._remove_markers()
+
+
+def _refuse(stream: Stream, error: str) -> None:
+    """Tells a session's user the error, as an exit without a code, and ends the stream."""
+    stream.send(talk.encode(Exited(None, error)))
+    stream.finish()
 
 
 def _exit_message(session: ExecSession, end: ProcessExit) -> Exited:

@@ -268,7 +268,7 @@ class AgentParts:
         )
         self.shared_directories = SharedDirectories(self.host_commands, runner.directories, session.send)
         self.stamper = Stamper(self.host_commands, runner.directories, session.send)
-        self.exec_sessions = ExecSessions(runner, self.link, core, session.send_bulk)
+        self.exec_sessions = ExecSessions(runner, self.link, core)
         self.streams = Streams(core, self.exec_sessions, self._http, self._trust, self._driver.spawn)
         self.idle_tasks = IdleTasks(core, self.progress, self.meter, self._deliver)
         self.task_access = TaskAccessServer(sampler, core, self.finder.ordered, self._trust)

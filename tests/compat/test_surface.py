@@ -13,6 +13,8 @@ from tests.compat.surface import SURFACES, surface
 
 #: What this release removes on purpose, as patterns of `section: place`. The changelog names each with its successor.
 REMOVED = (
+    r"http: GET /v1/exec/\{\w*\}",
+    r"http: POST /v1/jobs/\{\w*\}/(exec|tunnel|attach) answer\.path",
     r"http: GET /v1/tasks/\{\w*\}/files answer\.warning",
     r"python: \S*\(keep_state\)",
 )

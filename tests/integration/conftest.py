@@ -75,7 +75,6 @@ async def renewed(pair: tuple[FakeLeader, AgentProcess]) -> FakeLeader:
     """The leader of `pair`, whose agent has nothing of earlier tests: the same attempts come again in every one."""
     leader, process = pair
     await leader.renew()
-    leader.exec_frames.clear()
     for name in ("output", "staged"):
         empty_directory(process.root / name)
     return leader

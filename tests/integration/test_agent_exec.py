@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import Callable
 from pathlib import Path
@@ -14,10 +13,10 @@ import pytest
 
 from depalma.model import JobSpec, Payload
 from depalma.model.protocols import exec_sessions as talk
-from depalma.model.protocols.agents import Assignment, CloseExec, ExecEnded, ExecMessage, OpenExec
+from depalma.model.protocols.agents import Assignment, OpenExec
 from depalma.model.protocols.exec_sessions import (
-    CHUNK_BYTES,
-    PER_HOST,
+    MAX_DATA_BYTES,
+    TERMINAL_WINDOW_BYTES,
     WINDOW_BYTES,
     Credit,
     Data,
@@ -34,57 +33,38 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 class User:
     """Who visits a task, with no more of a program around him than the frames."""
 
-    numbers = iter(range(1, 10_000))
-
     def __init__(self, leader: FakeLeader, *, reads: bool = True) -> None:
         self.leader = leader
-        self.number = next(self.numbers)
         self.reads = reads
-        self._taken = 0
         self.credit = 0
         self.output = {1: b"", 2: b""}
         self.last: Exited | None = None
 
     async def enter(self, *argv: str, job: int = 1, task: int = 0, tty: bool = False) -> User:
-        await self.leader.send(OpenExec(self.number, job, task, 1, argv, tty, 30, 90, "vt100"))
+        self.stream = await self.leader.enter(OpenExec(0, job, task, 1, argv, tty, 30, 90, "vt100"), self._take)
         return self
 
-    async def say(self, *messages: talk.FromUser) -> None:
+    def say(self, *messages: talk.FromUser) -> None:
         for message in messages:
-            await self.leader.send(ExecMessage(self.number, talk.encode(message)))
+            self.stream.send(talk.encode(message))
 
-    async def take(self) -> int:
-        """Takes what has come, and says so, if he reads. Returns how much came in all."""
-        frames = [frame for frame in self.leader.exec_frames if frame.session == self.number]
-        fresh, self._taken = frames[self._taken :], len(frames)
-        for frame in fresh:
-            if isinstance(frame, ExecEnded):
-                assert self.last is not None
-                continue
-            message = talk.from_task(frame.message)
-            assert self.last is None
-            match message:
-                case Data(stream=stream, data=data):
-                    self.output[stream] += data
-                    if self.reads:
-                        await self.say(Credit(len(data)))
-                case Credit(size_bytes=size_bytes):
-                    self.credit += size_bytes
-                case Exited():
-                    self.last = message
-        return sum(map(len, self.output.values()))
-
-    async def until(self, look: Callable[[], Any], what: str) -> Any:
-        while True:
-            known = len(self.leader.exec_frames)
-            await self.take()
-            if seen := look():
-                return seen
-            await wait_until(lambda known=known: len(self.leader.exec_frames) > known, what)  # type: ignore[misc]
+    def _take(self, data: memoryview) -> None:
+        """Takes a message of the task, and says so, if he reads."""
+        assert self.last is None
+        match message := talk.from_task(data):
+            case Data(stream=stream, data=output):
+                self.output[stream] += output
+                if self.reads:
+                    self.say(Credit(len(output)))
+            case Credit(size_bytes=size_bytes):
+                self.credit += size_bytes
+            case Exited():
+                self.last = message
 
     async def over(self) -> tuple[int | None, str]:
-        last: Exited = await self.until(lambda: self.last, f"end; {self.output[1][:300]!r}")
-        return last.exit_code, last.error
+        await wait_until(self.stream.over.is_set, f"end; {self.output[1][:300]!r}")
+        assert self.last is not None, self.stream.reason
+        return self.last.exit_code, self.last.error
 
 
 @pytest.fixture(scope="module")
@@ -124,12 +104,12 @@ async def test_five_megabytes_go_through_both_ways(leader: FakeLeader) -> None:
     await run(leader, "sleep", "3020")
     user = await User(leader).enter("cat")
     data = os.urandom(5 * 1024 * 1024)
-    for start in range(0, len(data), CHUNK_BYTES):
-        piece = data[start : start + CHUNK_BYTES]
+    for start in range(0, len(data), MAX_DATA_BYTES):
+        piece = data[start : start + MAX_DATA_BYTES]
         end = start + len(piece)
-        await user.until(lambda end=end: end - user.credit <= WINDOW_BYTES, "room")  # type: ignore[misc]
-        await user.say(Data(0, piece))
-    await user.say(End())
+        await wait_until(lambda end=end: end - user.credit <= WINDOW_BYTES, "room")  # type: ignore[misc]
+        user.say(Data(0, piece))
+    user.say(End())
 
     assert await user.over() == (0, "")
     assert user.output[1] == data
@@ -140,13 +120,13 @@ async def test_who_does_not_read_holds_up_his_program_and_nothing_else(
 ) -> None:
     await run(leader, "sleep", "3020")
     user = await User(leader, reads=False).enter("sh", "-c", "head -c 5000000 /dev/zero; echo done >&2")
-    await user.until(lambda: len(user.output[1]) == WINDOW_BYTES, "a full window")
+    await wait_until(lambda: len(user.output[1]) == WINDOW_BYTES, "a full window")
     beats = len(leader.beats)
     await wait_until(lambda: len(leader.beats) >= beats + 3, "heartbeats")
-    assert await user.take() == WINDOW_BYTES
+    assert len(user.output[1]) == WINDOW_BYTES
 
     user.reads = True
-    await user.say(Credit(WINDOW_BYTES))
+    user.say(Credit(WINDOW_BYTES))
     assert await user.over() == (0, "")
     assert (len(user.output[1]), user.output[2]) == (5_000_000, b"done\n")
 
@@ -155,14 +135,14 @@ async def test_a_terminal(leader: FakeLeader, pair: tuple[FakeLeader, AgentProce
     """In a home without settings: what those have a shell do at each prompt may take long, and Ctrl-C would end it."""
     await run(leader, "sleep", "3020", env={"SHELL": "/bin/bash", "PS1": "$ ", "HOME": str(tmp_path)})
     user = await User(leader).enter(tty=True)
-    await user.say(Data(0, b"stty size; echo $TERM; tty | cut -c-9\n"))
-    await user.until(lambda: b"30 90\r\nvt100\r\n/dev/pts/\r\n" in user.output[1], "answer")
-    await user.say(Size(40, 100), Data(0, b"stty size; sleep 3021\n"))
-    await user.until(lambda: b"40 100\r\n" in user.output[1], "other size")
+    user.say(Data(0, b"stty size; echo $TERM; tty | cut -c-9\n"))
+    await wait_until(lambda: b"30 90\r\nvt100\r\n/dev/pts/\r\n" in user.output[1], "answer")
+    user.say(Size(40, 100), Data(0, b"stty size; sleep 3021\n"))
+    await wait_until(lambda: b"40 100\r\n" in user.output[1], "other size")
     await wait_until(lambda: "sleep 3021" in pair[1].below(), "what Ctrl-C is to end")
-    await user.say(Data(0, b"\x03"), Data(0, b"echo a$?z\n"))
-    await user.until(lambda: b"a130z\r\n" in user.output[1], "what Ctrl-C did")
-    await user.say(Data(0, b"exit 3\n"))
+    user.say(Data(0, b"\x03"), Data(0, b"echo a$?z\n"))
+    await wait_until(lambda: b"a130z\r\n" in user.output[1], "what Ctrl-C did")
+    user.say(Data(0, b"exit 3\n"))
     assert await user.over() == (3, "")
     assert user.output[2] == b""
 
@@ -171,19 +151,19 @@ async def test_what_is_said_to_a_terminal_whose_program_has_ended_is_harmless(
     leader: FakeLeader, pair: tuple[FakeLeader, AgentProcess]
 ) -> None:
     await run(leader, "sleep", "3020")
-    count = str(WINDOW_BYTES + 1000)
+    count = str(TERMINAL_WINDOW_BYTES + 1000)
     user = await User(leader, reads=False).enter("head", "-c", count, "/dev/zero", tty=True)
-    await user.until(lambda: len(user.output[1]) == WINDOW_BYTES, "a full window")
+    await wait_until(lambda: len(user.output[1]) == TERMINAL_WINDOW_BYTES, "a full window")
     await wait_until(nothing_of(pair[1], count), "end of the program")
-    await user.say(Size(40, 100), Data(0, b"x"), Signal("INT"), End(), Credit(WINDOW_BYTES))
+    user.say(Size(40, 100), Data(0, b"x"), Signal("INT"), End(), Credit(TERMINAL_WINDOW_BYTES))
     assert await user.over() == (0, "")
-    assert user.output[1].removesuffix(b"x") == bytes(WINDOW_BYTES + 1000)  # the kernel's echo may come in time
+    assert user.output[1].removesuffix(b"x") == bytes(int(count))  # the kernel's echo may come in time
 
 
 async def test_a_shell_without_a_terminal_reads_its_input(leader: FakeLeader) -> None:
     await run(leader, "sleep", "3020", env={"SHELL": "/bin/bash"})
     user = await User(leader).enter()
-    await user.say(Data(0, b"echo $0\nexit 4\n"), End())
+    user.say(Data(0, b"echo $0\nexit 4\n"), End())
     assert await user.over() == (4, "")
     assert user.output[1] == b"/bin/sh\n"
 
@@ -191,8 +171,8 @@ async def test_a_shell_without_a_terminal_reads_its_input(leader: FakeLeader) ->
 async def test_signals(leader: FakeLeader) -> None:
     await run(leader, "sleep", "3020")
     user = await User(leader).enter("sh", "-c", "echo ready; exec sleep 3021")
-    await user.until(lambda: user.output[1], "start")
-    await user.say(Signal("INT"))
+    await wait_until(lambda: user.output[1], "start")
+    user.say(Signal("INT"))
     assert await user.over() == (130, "")
     assert (1, 0, 1) not in leader.reports
 
@@ -217,8 +197,8 @@ async def test_who_goes_away_leaves_nothing_behind(
     hides = "trap '' HUP TERM INT; setsid sleep 3022 & (setsid sleep 3022 &); echo ready; while :; do sleep 0.05; done"
     for tty in (False, True):
         user = await User(leader).enter("sh", "-c", hides, tty=tty)
-        await user.until(lambda user=user: user.output[1], "start")  # type: ignore[misc]
-        await leader.send(CloseExec(user.number))
+        await wait_until(lambda user=user: user.output[1], "start")  # type: ignore[misc]
+        user.stream.finish()
         await wait_until(nothing_of(agent, "3022"), "end")
         await wait_until(nothing_of(agent, "sleep 0.05"), "end")
     assert (1, 0, 1) not in leader.reports
@@ -228,24 +208,13 @@ async def test_who_goes_away_leaves_nothing_behind(
 async def test_it_ends_with_the_attempt_and_says_so(leader: FakeLeader, pair: tuple[FakeLeader, AgentProcess]) -> None:
     await run(leader, "sleep", "3020", grace_s=5.0)
     user = await User(leader).enter("sh", "-c", "trap '' HUP TERM; echo ready; setsid sleep 3023 & sleep 3023")
-    await user.until(lambda: user.output[1], "start")
+    await wait_until(lambda: user.output[1], "start")
 
     await leader.kill([(1, 0, 1)])
 
     assert (await leader.report((1, 0, 1))).outcome == "cancelled"
     assert not [line for line in pair[1].below() if "3023" in line]
     assert await user.over() == (None, "attempt 1 of task 1.0 has ended, and what was run in it with it")
-
-
-async def test_it_ends_with_the_connection(leader: FakeLeader, pair: tuple[FakeLeader, AgentProcess]) -> None:
-    await run(leader, "sleep", "3020")
-    user = await User(leader).enter("sh", "-c", "trap '' HUP TERM; echo ready; setsid sleep 3024 & sleep 3024")
-    await user.until(lambda: user.output[1], "start")
-    await leader.drop()
-    await wait_until(nothing_of(pair[1], "3024"), "end")
-    await wait_until(lambda: leader.connected, "connection")
-    assert (1, 0, 1) in leader.hellos[-1].running, "the task goes on"
-    assert user.last is None
 
 
 def visited(directory: str) -> list[str]:
@@ -272,7 +241,7 @@ async def test_of_a_function(leader_of_new_agent: FakeLeader, tmp_path: Path, li
     write = "echo x >>$DEPALMA_SCRATCH/x; echo x >>y"
     says = "pwd; echo $COLOUR $DEPALMA_FENCE; ulimit -n"
     user = await User(leader).enter("sh", "-c", f"trap '' HUP TERM; {write}; {says}; while :; do {write}; done")
-    await user.until(lambda: user.output[1].count(b"\n") == 3, "its words")
+    await wait_until(lambda: user.output[1].count(b"\n") == 3, "its words")
 
     (tmp_path / "end.0").touch()
     assert await user.over() == (None, "attempt 1 of task 1.0 has ended, and what was run in it with it")
@@ -308,21 +277,12 @@ async def test_a_file_written_after_the_end_of_a_function_does_not_reach_the_nex
     assert await result_of(1) == [directory, "red", "9"]
 
 
-async def test_refusals(leader: FakeLeader, pair: tuple[FakeLeader, AgentProcess]) -> None:
+async def test_refusals(leader: FakeLeader) -> None:
     await run(leader, "sleep", "3020")
     assert await (await User(leader).enter("true", task=7)).over() == (
         None, "task 1.7 does not run any more, or not yet",
     )  # fmt: skip
     assert await (await User(leader).enter("nosuch")).over() == (127, "nosuch: command not found")
-    many = [await User(leader).enter("sleep", "3025") for _ in range(PER_HOST)]
-    late = await User(leader).enter("true")
-    assert await late.over() == (None, "there are 8 exec sessions on this host already, the most at once")
-    for user in many:
-        await leader.send(CloseExec(user.number))
-    await wait_until(nothing_of(pair[1], "3025"), "end of all")
-    async with asyncio.timeout(15):  # their places are free once the monitor has said so to the agent
-        while (answer := await (await User(leader).enter("true")).over()) != (0, ""):
-            assert answer == (None, "there are 8 exec sessions on this host already, the most at once")
     await leader.suspend(1)
     assert (await (await User(leader).enter("true")).over())[1] == "task 1.0 stands still: its job is suspended"
 
@@ -334,8 +294,8 @@ async def test_refusals(leader: FakeLeader, pair: tuple[FakeLeader, AgentProcess
         talk.encode(Signal("KILL")),
         talk.encode(Credit(9)),
         talk.encode(Exited(0)),
-        talk.encode(Data(0, b"x" * 40_000)),
-        *[[talk.encode(Data(0, b"x" * CHUNK_BYTES))] * 12],
+        talk.encode(Data(0, b"x" * (MAX_DATA_BYTES + 2000))),
+        *[[talk.encode(Data(0, b"x" * MAX_DATA_BYTES))] * 12],
         *[[talk.encode(Signal("USR2"))] * 200],
     ],
     ids=["no message", "kill", "credit", "over", "too long", "too much", "too many signals"],
@@ -347,11 +307,11 @@ async def test_who_breaks_the_rules_is_out_and_nobody_else(
     good, bad = await User(leader).enter("cat"), await User(leader).enter("sh", "-c", "trap '' USR2; sleep 3026; true")
     await wait_until(lambda: "sleep 3026" in pair[1].below(), "what ignores signals")
     for message in hostile if isinstance(hostile, list) else [hostile]:
-        await leader.send(ExecMessage(bad.number, message))
+        bad.stream.send(message)
     code, said = await bad.over()
     assert code is None
     assert said.startswith("what came from the user was refused: ")
-    await good.say(Data(0, b"still here"), End())
+    good.say(Data(0, b"still here"), End())
     assert await good.over() == (0, "")
     assert good.output[1] == b"still here"
     assert (1, 0, 1) not in leader.reports

@@ -110,11 +110,11 @@ class Host:
 
     async def enter(self, ref: AttemptRef, script: str, *, tty: bool) -> str:
         """Returns what a script prints in an exec session."""
-        frames = self.leader.exec_frames
-        frames.clear()
-        await self.leader.send(wire.OpenExec(next(_numbers), *ref, ("sh", "-c", script), tty=tty))
-        await wait_until(lambda: frames and isinstance(frames[-1], wire.ExecEnded), "end of the session")
-        *data, end = [exec_protocol.from_task(frame.message) for frame in frames[:-1]]
+        messages = []
+        wanted = wire.OpenExec(0, *ref, ("sh", "-c", script), tty=tty)
+        stream = await self.leader.enter(wanted, lambda data: messages.append(exec_protocol.from_task(data)))
+        await wait_until(stream.over.is_set, "end of the session")
+        *data, end = messages
         assert end == exec_protocol.Exited(0, "")
         return b"".join(message.data for message in data).decode(errors="replace")
 

@@ -24,6 +24,7 @@ from aiohttp import WSMsgType, web
 from chaos.waiting import TooLate
 from depalma.agent.core.execution import NO_SLOT
 from depalma.agent.monitor import process_tree
+from depalma.common.streams.stream import Stream
 from depalma.deploy.local.forked_daemons import DaemonForkServer, ForkedDaemon
 from depalma.deploy.local.processes import launch, pause_s
 from depalma.model import AttemptRef, JobSpec, LoadHistory, Report
@@ -81,7 +82,6 @@ class FakeLeader:
         self.started: dict[AttemptRef, float] = {}
         self.beats: list[wire.Heartbeat] = []
         self.answers_to: dict[int, wire.Answer] = {}
-        self.exec_frames: list[wire.FromExecSession] = []
         self.acknowledged: list[wire.CodeAcknowledged] = []
         self.problems: list[wire.CodeProblem] = []
         self.gone: list[dict[str, str]] = []
@@ -97,12 +97,14 @@ class FakeLeader:
         self._told: set[int] = set()
         self._specs: dict[int, wire.JobTemplate] = {}
         self._assigned: dict[AttemptRef, wire.Assignment] = {}
+        self._streams: dict[str, Stream] = {}  #: the users' ends, by ticket
         self._runner: web.AppRunner | None = None
 
     async def __aenter__(self) -> FakeLeader:
         app = web.Application(client_max_size=64 * 1024 * 1024)
         app.router.add_get("/v1/agent", self._agent)
         app.router.add_post("/v1/agent/gone", self._gone)
+        app.router.add_get("/v1/agent/streams/{ticket}", self._carry_stream)
         app.router.add_get("/v1/blobs/{digest}", self._get_blob)
         app.router.add_put("/v1/blobs/{digest}", self._put_blob)
         self._runner = web.AppRunner(app, shutdown_timeout=0.2)
@@ -135,6 +137,13 @@ class FakeLeader:
         """Sends any frame."""
         assert self._socket is not None, "no agent is connected"
         await self._socket.send_bytes(wire.encode(frame))
+
+    async def enter(self, wanted: wire.OpenExec, on_message: Callable[[memoryview], None]) -> Stream:
+        """Opens an exec session, and returns the user's end of its stream."""
+        key, stream = f"key{len(self._streams)}", Stream()
+        self._streams[key], stream.on_message = stream, on_message
+        await self.send(wire.ConnectStream(key, wanted.job, key, 60, wanted))
+        return stream
 
     async def renew(self) -> None:
         """Makes the agent start as a new incarnation without tasks, and clears the records."""
@@ -298,14 +307,19 @@ class FakeLeader:
                 self.answers_to[frame.request] = frame
             case wire.Samples() | wire.WorkersEnded() | wire.CardList() | wire.EnvironmentList() | wire.ImageList():
                 pass  # The agent sends these by itself.
-            case wire.ExecMessage() | wire.ExecEnded():
-                self.exec_frames.append(frame)
             case _:
                 raise AssertionError(f"unexpected {frame}")
 
     def _comes_again(self, report: Report) -> bool:
         wanted = self.gives_again and self.commits  # the agent refuses it again before its report is committed
         return wanted and report.error == NO_SLOT and ref_of(report) in self._assigned
+
+    async def _carry_stream(self, request: web.Request) -> web.WebSocketResponse:
+        """Plays the user's end of a stream on the agent's connection, where a master would relay to a client."""
+        socket: Any = web.WebSocketResponse(timeout=0.2)  # A stream uses it as it does the socket of a client.
+        await socket.prepare(request)
+        await self._streams[request.match_info["ticket"]].carry(socket, speaks_first=False)
+        return socket  # type: ignore[no-any-return]
 
     async def _gone(self, request: web.Request) -> web.Response:
         if not self.leads:

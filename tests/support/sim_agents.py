@@ -503,7 +503,6 @@ class SimAgent:
             | protocol.GangIdle
             | protocol.RendezvousStep
             | protocol.Question
-            | protocol.ToStream
-            | protocol.ToExecSession,
+            | protocol.ToStream,
         ):
             self._deliver(frame)

@@ -15,16 +15,13 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-import aiohttp
 import psutil
 import pytest
 
 from chaos.waiting import TooLate
 from depalma import AsyncClient, Client, LocalCluster, Rejected
-from depalma.client.http.connections import ConnectionPool
 from depalma.client.jobs.handles import JobHandle
 from depalma.client.sessions.exec import ExecResult
-from depalma.model.protocols.exec_sessions import WINDOW_BYTES, Data, from_task
 from tests.system.calm import START_S, STEADY
 from tests.system.nonblocking_pipes import through_nonblocking_pipes
 
@@ -281,40 +278,3 @@ def test_no_byte_is_lost_or_repeated_when_the_leader_dies(
         cluster.kill(cluster.leader())
         assert first + cat.stdout.read() == data
     assert cat.returncode == 0
-
-
-async def test_who_does_not_read_costs_the_leader_nothing(
-    cluster: LocalCluster, client: Client, job: JobHandle, wait_until: WaitUntil, tmp_path: Path
-) -> None:
-    """His program waits; the host stays up, and the leader keeps its size."""
-    zeros = tmp_path / "zeros"
-    zeros.symlink_to("/dev/zero")
-    leader = cluster.leader()
-    (entry,) = [entry for entry in cluster.processes if entry.id == leader]
-    size_bytes = psutil.Process(entry.pid).memory_info().rss
-    connections: ConnectionPool = client._core.connections
-    async with aiohttp.ClientSession(headers={"Authorization": f"Bearer {connections.token}"}) as http:
-        users = []
-        for _ in range(4):
-            granted = client.post(f"/v1/jobs/{job.id}/exec", {"argv": ["cat", str(zeros)]})
-            url = client.endpoints.leader + granted["path"]
-            assert connections.trust is not None
-            users.append(await http.ws_connect(url, ssl=connections.trust.context))
-        for user in users:
-            user._conn.transport.pause_reading()  # type: ignore[union-attr]
-        # Two seconds in which they could write gigabytes; for others it is as ever.
-        assert (await asyncio.to_thread(client.run_in, job, ["sleep", "2"])).exit_code == 0
-        grown_bytes = psutil.Process(entry.pid).memory_info().rss - size_bytes
-        assert grown_bytes < 4 * 2 * WINDOW_BYTES + 16 * 1024 * 1024
-        assert client.host("h1").state == "up"
-        assert job.state == "running"
-        got = 0
-        users[0]._conn.transport.resume_reading()  # type: ignore[union-attr]
-        while got < WINDOW_BYTES:
-            message = from_task((await users[0].receive()).data)
-            assert isinstance(message, Data)
-            got += len(message.data)
-        assert got == WINDOW_BYTES
-        for user in users:
-            user._response.close()  # without a word; left to the garbage collector, they would fail a later test
-    wait_until(lambda: not living(str(zeros)))

@@ -19,7 +19,7 @@ from depalma.common.streams.stream import Stream
 from depalma.errors import DepalmaError
 from depalma.model.api.views import ExecGranted
 from depalma.model.protocols.exec_sessions import (
-    LARGE,
+    MAX_DATA_BYTES,
     STDERR,
     STDIN,
     STDOUT,
@@ -75,7 +75,7 @@ class _Conversation:
         self._stream = stream
         self._source = source
         self._sink = sink
-        self._output, self._input = InFlight(LARGE), InFlight(LARGE)
+        self._output, self._input = InFlight(), InFlight()
         self._window_open = asyncio.Event()  #: the task has given credit for further input
         self._received: asyncio.Queue[Data | None] = asyncio.Queue()
 
@@ -102,7 +102,7 @@ class _Conversation:
 
         Errors: ProtocolViolation.
         """
-        message = from_task(data, LARGE)
+        message = from_task(data)
         if isinstance(message, Exited):
             self.last = message
         elif isinstance(message, Credit):
@@ -125,8 +125,8 @@ class _Conversation:
             if not isinstance(message, Data):
                 self._send(message)
                 continue
-            for start in range(0, len(message.data), LARGE.chunk_bytes):
-                part = message.data[start : start + LARGE.chunk_bytes]
+            for start in range(0, len(message.data), MAX_DATA_BYTES):
+                part = message.data[start : start + MAX_DATA_BYTES]
                 while self._input.room_bytes < len(part):
                     self._window_open.clear()
                     await self._window_open.wait()

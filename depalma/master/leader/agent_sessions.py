@@ -66,8 +66,6 @@ from depalma.model.protocols.agents import (
     CodeAcknowledged,
     CodeLog,
     CodeProblem,
-    ExecEnded,
-    ExecMessage,
     Forget,
     FromAgent,
     Heartbeat,
@@ -413,8 +411,6 @@ class AgentSessions:
                 session.answered(frame)
             case protocol.EnvironmentList() | protocol.ImageList() | protocol.InstallationFailed():
                 self.environments.take(session, frame)
-            case ExecMessage() | ExecEnded():
-                self.exec_sessions.told(session, frame)
             case Hello():
                 log.warning("host %s sent a second hello; closing", session.host)
                 session.close()
@@ -612,7 +608,7 @@ class AgentSessions:
     def close_all(self) -> None:
         """Closes all connections, so that the agents look for the new leader."""
         self._is_over = True
-        self.exec_sessions.close_all(f"master {self._context.master_id} leads no more")
+        self.exec_sessions.close_all()
         for session in self.by_host.values():
             session.close()
         self.by_host.clear()

@@ -449,11 +449,10 @@ class EventPage(Struct, frozen=True):
 
 
 class ExecGranted(Struct, frozen=True, omit_defaults=True):
-    """An exec session that may begin: connect to `stream` or to `path` on the leader within 15 seconds."""
+    """An exec session that may begin: connect to `stream` on the leader within 15 seconds."""
 
     visit: str  #: its id
-    path: str  #: of a single connection, with which the session ends
     task: str
     attempt: int
     host: str
-    stream: str = ""  #: path and query of its resumable stream
+    stream: str  #: path and query of its resumable stream

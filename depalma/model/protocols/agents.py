@@ -294,12 +294,6 @@ class PinnedImage(Frame, frozen=True, tag="pinned_image"):
     needs_pull: bool = False  #: only `may_pull` has stood in the way
 
 
-class ExecEnded(Frame, frozen=True, tag="visit_over"):
-    """An exec session is over, and no message of it follows."""
-
-    session: int
-
-
 # ---------------------------------------------------------------- leader → agent
 
 
@@ -667,10 +661,9 @@ class AskImage(Frame, frozen=True, tag="ask_image"):
 
 
 class OpenExec(Frame, frozen=True, tag="visit_open"):
-    """Run this inside a running attempt (no words: a shell), with a terminal or without; see `exec_sessions.py`.
-    Its number is one of this connection; the exec session ends with it."""
+    """Run this inside a running attempt (no words: a shell), with a terminal or without; see `exec_sessions.py`."""
 
-    session: int
+    unused: int  #: always 0; the tasks of a 0.7 agent can be entered only if the other fields keep their places
     job: int
     task: int
     attempt: int
@@ -683,19 +676,6 @@ class OpenExec(Frame, frozen=True, tag="visit_open"):
 
 class OpenTerminal(OpenExec, frozen=True, tag="terminal_open"):
     """An exec session, without words, that shows the attempt's own terminal."""
-
-
-class CloseExec(Frame, frozen=True, tag="visit_close"):
-    """The user is gone: end the process; no more output is wanted."""
-
-    session: int
-
-
-class ExecMessage(Frame, frozen=True, tag="visit"):
-    """One message of an exec session, as its ends encode it (`model/protocols/exec_sessions.py`)."""
-
-    session: int
-    message: bytes
 
 
 class OpenTunnel(Frame, frozen=True, tag="tunnel_open"):
@@ -757,8 +737,6 @@ ToEnvironments = (
     InstallEnvironment | EnvironmentsWanted | AskPackageFiles | AskReach | InstallImage | AskLayer | AskImage
 )
 ToStream = ConnectStream | StreamClosed
-FromExecSession = ExecMessage | ExecEnded
-ToExecSession = OpenExec | ExecMessage | CloseExec
 FromAgent = (
     Hello
     | Heartbeat
@@ -777,14 +755,13 @@ FromAgent = (
     | ImageList
     | InstallationFailed
     | Answer
-    | FromExecSession
 )
 ToAgent = (
     RendezvousStep | AskMember | GangIdle |
     EndWorkers |
     ToStream | ToEnvironments |
     Welcome | MastersChanged | Refused | HeartbeatAnswer | Assign | Kill | Forget | Suspended | ReportsCommitted |
-    CodeLog | Waiting | CheckpointAnswer | SendSignal | LeasesGranted | Question | ToExecSession )  # fmt: skip
+    CodeLog | Waiting | CheckpointAnswer | SendSignal | LeasesGranted | Question )  # fmt: skip
 
 _encoder = msgspec.msgpack.Encoder()
 _from_agent: msgspec.msgpack.Decoder[FromAgent] = msgspec.msgpack.Decoder(FromAgent)

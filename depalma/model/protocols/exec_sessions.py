@@ -7,7 +7,7 @@ only then more may be sent. So a side that does not read holds up the other one,
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 from msgspec import Struct
@@ -15,14 +15,15 @@ from msgspec import Struct
 from depalma.errors import DepalmaError
 
 #: Bytes that may be in flight in one direction of an exec session.
-WINDOW_BYTES = 256 * 1024
-#: Most bytes in one message, which frames of other sessions may have to wait for.
+WINDOW_BYTES = 2 * 1024 * 1024
+#: The output of a terminal has a smaller window, since after Ctrl-C it still shows all that was under way.
+TERMINAL_WINDOW_BYTES = 256 * 1024
+#: Most data in one message.
+MAX_DATA_BYTES = 256 * 1024
+#: Longest message of either end: its data, and room for the envelope.
+MAX_MESSAGE_BYTES = MAX_DATA_BYTES + 1024
+#: How much of the user's input a client reads at once.
 CHUNK_BYTES = 32 * 1024
-_ENVELOPE_BYTES = 1024
-#: Longest message of either end.
-MAX_MESSAGE_BYTES = CHUNK_BYTES + _ENVELOPE_BYTES
-#: Exec sessions without a stream at once on one host, and through one leader.
-PER_HOST, PER_LEADER = 8, 64
 #: Longest command: bytes of all words together.
 MAX_COMMAND_BYTES = 64 * 1024
 #: Rows and columns of a terminal.
@@ -30,17 +31,6 @@ MAX_SIDE = 10_000
 STDIN, STDOUT, STDERR = 0, 1, 2
 #: Signals that are passed on. A terminal sends its own, as bytes.
 SIGNALS = {"HUP": 1, "INT": 2, "QUIT": 3, "USR1": 10, "USR2": 12, "TERM": 15}
-
-
-class Sizes(NamedTuple):
-    """The window, and the most data in one message."""
-
-    window_bytes: int
-    chunk_bytes: int
-
-
-#: Over the agent's main connection; and over a stream, which has connections of its own.
-SMALL, LARGE = Sizes(WINDOW_BYTES, CHUNK_BYTES), Sizes(2 * 1024 * 1024, 256 * 1024)
 
 
 class ProtocolViolation(DepalmaError):
@@ -101,9 +91,9 @@ def encode(message: FromUser | FromTask) -> bytes:
     return _encoder.encode(message)
 
 
-def from_user(data: bytes | memoryview, sizes: Sizes = SMALL) -> FromUser:
+def from_user(data: bytes | memoryview) -> FromUser:
     """Returns a decoded message of the user. Errors: ProtocolViolation, for any invalid bytes."""
-    message: FromUser = _decoded(_from_user, data, sizes)
+    message: FromUser = _decoded(_from_user, data)
     match message:
         case Data(stream=stream) if stream != STDIN:
             raise ProtocolViolation(f"data for stream {stream}; allowed: {STDIN}")
@@ -114,19 +104,18 @@ def from_user(data: bytes | memoryview, sizes: Sizes = SMALL) -> FromUser:
     return message
 
 
-def from_task(data: bytes | memoryview, sizes: Sizes = SMALL) -> FromTask:
+def from_task(data: bytes | memoryview) -> FromTask:
     """Returns a decoded message from the task. Errors: ProtocolViolation, for any invalid bytes."""
-    message: FromTask = _decoded(_from_task, data, sizes)
+    message: FromTask = _decoded(_from_task, data)
     if isinstance(message, Data) and message.stream not in (STDOUT, STDERR):
         raise ProtocolViolation(f"data of stream {message.stream}; allowed: {STDOUT}, {STDERR}")
     return message
 
 
-def _decoded(decoder: msgspec.msgpack.Decoder[Any], data: bytes | memoryview, sizes: Sizes) -> Any:
+def _decoded(decoder: msgspec.msgpack.Decoder[Any], data: bytes | memoryview) -> Any:
     """Decodes a message after checking its size. Errors: ProtocolViolation."""
-    most_bytes = sizes.chunk_bytes + _ENVELOPE_BYTES
-    if len(data) > most_bytes:
-        raise ProtocolViolation(f"a message of {len(data)} bytes; allowed: up to {most_bytes}")
+    if len(data) > MAX_MESSAGE_BYTES:
+        raise ProtocolViolation(f"a message of {len(data)} bytes; allowed: up to {MAX_MESSAGE_BYTES}")
     try:
         return decoder.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
@@ -136,9 +125,9 @@ def _decoded(decoder: msgspec.msgpack.Decoder[Any], data: bytes | memoryview, si
 class InFlight:
     """The bytes in flight in one direction; each end counts them for itself."""
 
-    def __init__(self, sizes: Sizes = SMALL) -> None:
+    def __init__(self, window_bytes: int = WINDOW_BYTES) -> None:
         self.size_bytes = 0
-        self._window = sizes.window_bytes
+        self._window = window_bytes
 
     @property
     def room_bytes(self) -> int:

@@ -11,10 +11,11 @@ import aiohttp
 import pytest
 
 from depalma.master.leader import exec_sessions
+from depalma.master.leader.exec_sessions import PER_HOST, PER_LEADER
 from depalma.model.protocols import agents as protocol
-from depalma.model.protocols import exec_sessions as exec_protocol
-from depalma.model.protocols.agents import CloseExec, ExecEnded, ExecMessage, Hello, OpenExec
-from depalma.model.protocols.exec_sessions import MAX_MESSAGE_BYTES, PER_HOST, PER_LEADER, WINDOW_BYTES, Exited
+from depalma.model.protocols.agents import ConnectStream, Hello, OpenExec, StreamClosed
+from depalma.model.protocols.http_headers import PRODUCT
+from depalma.model.protocols.streams import MAX_FRAME_BYTES
 
 if TYPE_CHECKING:
     from conftest import Bench  # type: ignore[import-not-found]
@@ -22,37 +23,50 @@ if TYPE_CHECKING:
 Wait = Callable[..., Any]
 
 
-class Host:
-    """The part of an agent that answers exec sessions."""
+def credentials(host: str) -> dict[str, str]:
+    return {"Authorization": f"Bearer {'a' * 40}", protocol.HOST_HEADER: host}
 
-    def __init__(self, websocket: aiohttp.ClientWebSocketResponse) -> None:
-        self.websocket = websocket
-        self.frames: list[Any] = []
+
+class Host:
+    """The part of an agent that connects new streams, and declines all others."""
+
+    def __init__(self, bench: Bench, name: str, websocket: aiohttp.ClientWebSocketResponse) -> None:
+        self.bench, self.headers, self.websocket = bench, credentials(name), websocket
+        self.orders: list[ConnectStream] = []
+        self.closed: list[StreamClosed] = []
+        self.streams: list[aiohttp.ClientWebSocketResponse] = []
 
     async def listen(self) -> None:
         async for message in self.websocket:
-            frame = protocol.decode_to_agent(message.data)
-            if isinstance(frame, protocol.ToExecSession):
-                self.frames.append(frame)
+            match frame := protocol.decode_to_agent(message.data):
+                case ConnectStream():
+                    self.orders.append(frame)
+                    await self.answer(frame)
+                case StreamClosed():
+                    self.closed.append(frame)
 
-    async def say(self, *frames: Any) -> None:
-        for frame in frames:
-            await self.websocket.send_bytes(protocol.encode(frame))
+    async def answer(self, order: ConnectStream) -> None:
+        url = f"{self.bench.url}/v1/agent/streams/{order.ticket}"
+        if order.opens is None:
+            (await self.bench.http.delete(url, headers=self.headers)).release()
+        else:
+            self.streams.append(await self.bench.http.ws_connect(url, headers=self.headers))
 
 
 @asynccontextmanager
 async def connected(bench: Bench, name: str = "h1") -> AsyncIterator[Host]:
-    headers = {"Authorization": f"Bearer {'a' * 40}", protocol.HOST_HEADER: name}
-    async with bench.http.ws_connect(f"{bench.url}/v1/agent", headers=headers) as websocket:
+    async with bench.http.ws_connect(f"{bench.url}/v1/agent", headers=credentials(name)) as websocket:
         facts = bench.master.state.hosts[name].facts
         assert facts is not None
         hello = Hello(1, name, f"{name}-1", facts, 0, ((1, 0, 1),), ())
         await websocket.send_bytes(protocol.encode(hello))
-        host = Host(websocket)
+        host = Host(bench, name, websocket)
         assert isinstance(protocol.decode_to_agent((await websocket.receive()).data), protocol.Welcome)
         listening = asyncio.create_task(host.listen())
         yield host
         listening.cancel()
+        for stream in host.streams:
+            await stream.close()
 
 
 @pytest.fixture
@@ -68,50 +82,42 @@ async def host(bench: Bench) -> AsyncIterator[Host]:
 
 
 @asynccontextmanager
-async def exec_session(bench: Bench, **wanted: Any) -> AsyncIterator[aiohttp.ClientWebSocketResponse]:
-    granted = await bench.post("/v1/jobs/1/exec", {"task": 0, "argv": ["ls"], **wanted})
-    async with bench.http.ws_connect(bench.url + granted["path"], max_msg_size=0) as user:
+async def exec_session(bench: Bench, query: str = "") -> AsyncIterator[aiohttp.ClientWebSocketResponse]:
+    granted = await bench.post("/v1/jobs/1/exec", {"task": 0, "argv": ["ls"]})
+    async with bench.http.ws_connect(bench.url + granted["stream"] + query) as user:
         yield user
 
 
-async def last_word(user: aiohttp.ClientWebSocketResponse) -> str:
-    """Returns the error with which the session ends; nothing comes after it."""
-    async with asyncio.timeout(30):
-        over = exec_protocol.from_task((await user.receive()).data)
-        assert isinstance(over, Exited), over
-        assert over.exit_code is None
-        assert (await user.receive()).type in (aiohttp.WSMsgType.CLOSE, aiohttp.WSMsgType.CLOSED)
-    return over.error
+async def is_cut(end: aiohttp.ClientWebSocketResponse) -> bool:
+    """Returns whether the connection ends before any further message."""
+    return (await end.receive(30)).type is not aiohttp.WSMsgType.BINARY
 
 
 async def test_messages_are_relayed_both_ways_unread(bench: Bench, host: Host, wait_until: Wait) -> None:
     wanted = {"task": 1, "argv": ["sh", "-c", "ls"], "tty": True, "rows": 9, "columns": 10, "terminal": "vt100"}
     granted = await bench.post("/v1/jobs/1/exec", {**wanted, "by": "ann"}, headers={"Idempotency-Key": "k1"})
-    assert granted.pop("stream") == "/v1/streams/1/k1?host=h1"
-    assert granted == {"visit": "k1", "path": "/v1/exec/k1", "task": "1.1", "attempt": 1, "host": "h1"}
-    async with bench.http.ws_connect(f"{bench.url}/v1/exec/k1") as user:
-        (opened,) = await wait_until(lambda: host.frames)
-        assert opened == OpenExec(1, 1, 1, 1, ("sh", "-c", "ls"), True, 9, 10, "vt100")
+    assert granted == {"visit": "k1", "task": "1.1", "attempt": 1, "host": "h1", "stream": "/v1/streams/1/k1?host=h1"}
+    async with bench.http.ws_connect(bench.url + granted["stream"]) as user:
+        (agent,) = await wait_until(lambda: host.streams)
+        assert host.orders[0].opens == OpenExec(0, 1, 1, 1, ("sh", "-c", "ls"), True, 9, 10, "vt100")
         await user.send_bytes(b"no message \xff")
-        assert (await wait_until(lambda: host.frames[1:])) == [ExecMessage(1, b"no message \xff")]
-        await host.say(
-            ExecMessage(1, b"neither \0"), ExecMessage(7, b"of another"), ExecMessage(1, b"last"), ExecEnded(1)
-        )
+        assert (await agent.receive()).data == b"no message \xff"
+        await agent.send_bytes(b"neither \0")
+        await agent.close()
         assert (await user.receive()).data == b"neither \0"
-        assert (await user.receive()).data == b"last"
-        assert (await user.receive()).type is aiohttp.WSMsgType.CLOSE
+        assert await is_cut(user)
     event = (await bench.get("/v1/events"))["events"][-1]
     assert (event["kind"], event["job"], event["task"], event["host"]) == ("task.visited", 1, 1, "h1")
     assert event["detail"] == {"attempt": 1, "by": "ann", "command": "sh -c ls", "tty": True}
-    assert CloseExec(1) not in host.frames
 
 
 async def test_a_key_opens_one_session(bench: Bench, host: Host) -> None:
     async with exec_session(bench) as user:
         with pytest.raises(aiohttp.WSServerHandshakeError) as refusal:
-            await bench.http.ws_connect(bench.url + user._response.url.path)
+            await bench.http.ws_connect(bench.url + user._response.url.path_qs)
         assert refusal.value.status == 404
-    problem = await bench.get("/v1/exec/nobody", 400)
+    assert [order.opens is None for order in host.orders] == [False, True]
+    problem = await bench.get("/v1/streams/1/nobody?host=h1", 400)
     assert "is a WebSocket" in problem["detail"]
 
 
@@ -120,7 +126,7 @@ async def test_a_key_expires(bench: Bench, host: Host) -> None:
     late = asyncio.get_running_loop().time() + exec_sessions.COME_WITHIN_S + 1
     bench.master.sessions.exec_sessions.clock = lambda: late
     with pytest.raises(aiohttp.WSServerHandshakeError) as refusal:
-        await bench.http.ws_connect(bench.url + granted["path"])
+        await bench.http.ws_connect(bench.url + granted["stream"])
     assert refusal.value.status == 404
 
 
@@ -161,87 +167,59 @@ async def test_a_host_that_is_disconnected_is_named(bench: Bench, host: Host, wa
     assert (await bench.post("/v1/jobs/1/exec", {"task": 0}, 409))["code"] == "host_away"
 
 
-async def test_the_number_of_sessions_is_limited(bench: Bench, host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_number_of_waiting_keys_is_limited(bench: Bench, host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     for _ in range(PER_HOST):
         await bench.post("/v1/jobs/1/exec", {"task": 0})
     problem = await bench.post("/v1/jobs/1/exec", {"task": 0}, 409)
     assert (problem["code"], problem["detail"]) == (
-        "too_many", f"there are {PER_HOST} exec sessions on host h1 already, the most at once",
+        "too_many", f"{PER_HOST} sessions on host h1 wait for their users to connect",
     )  # fmt: skip
     assert PER_HOST < PER_LEADER
     monkeypatch.setattr(exec_sessions, "PER_LEADER", PER_HOST)
     monkeypatch.setattr(exec_sessions, "PER_HOST", PER_HOST + 1)
-    assert "in the cluster already" in (await bench.post("/v1/jobs/1/exec", {"task": 0}, 409))["detail"]
+    assert "in the cluster wait" in (await bench.post("/v1/jobs/1/exec", {"task": 0}, 409))["detail"]
     bench.master.sessions.exec_sessions.clock = lambda: 1e9
     await bench.post("/v1/jobs/1/exec", {"task": 0})
 
 
+async def test_a_client_of_the_previous_release_is_told_what_to_install(bench: Bench, host: Host) -> None:
+    headers = {"User-Agent": f"{PRODUCT}0.7.0"}
+    async with bench.http.post(f"{bench.url}/v1/jobs/1/exec", json={"task": 0}, headers=headers) as answer:
+        assert "to enter a task, install Depalma" in (await answer.json())["detail"]
+
+
 async def test_the_host_learns_that_the_user_has_disconnected(bench: Bench, host: Host, wait_until: Wait) -> None:
-    async with exec_session(bench):
-        await wait_until(lambda: host.frames)
-    assert (await wait_until(lambda: host.frames[1:])) == [CloseExec(1)]
-    await host.say(ExecMessage(1, b"too late"), ExecEnded(1))
+    async with exec_session(bench, "&direct=1"):
+        (agent,) = await wait_until(lambda: host.streams)
+    assert await is_cut(agent)
+    (closed,) = await wait_until(lambda: host.closed)
+    assert (closed.ticket, closed.is_revoked) == (host.orders[0].ticket, False)
 
 
-async def test_a_lost_host_ends_the_session_with_a_reason(bench: Bench, host: Host, wait_until: Wait) -> None:
+async def test_the_streams_of_a_disconnected_host_are_cut(bench: Bench, host: Host) -> None:
     async with exec_session(bench) as user:
-        await wait_until(lambda: host.frames)
         await host.websocket.close()
-        assert await last_word(user) == "the connection to host h1 is lost; what ran there is ended with it"
+        assert await is_cut(user)
 
 
-async def test_a_deposed_leader_ends_the_session_with_a_reason(bench: Bench, host: Host, wait_until: Wait) -> None:
+async def test_a_deposed_leader_cuts_streams_and_forgets_keys(bench: Bench, host: Host) -> None:
     await bench.post("/v1/jobs/1/exec", {"task": 0}, headers={"Idempotency-Key": "k2"})
     async with exec_session(bench) as user:
-        await wait_until(lambda: host.frames)
         bench.master.sessions.close_all()
-        assert await last_word(user) == "master m1 leads no more; what ran on host h1 is ended with it"
-    assert bench.master.sessions.exec_sessions.take("k2") is None
+        assert await is_cut(user)
+    assert bench.master.sessions.exec_sessions.with_request(ConnectStream("t", 1, "k2", 1), "h1").opens is None
 
 
-async def test_a_host_that_exceeds_its_window_is_cut_off(bench: Bench, host: Host, wait_until: Wait) -> None:
-    """If the user does not read, the leader buffers at most two windows beside the buffers of the connection."""
+async def test_a_message_that_is_too_long_cuts_the_connection(bench: Bench, host: Host, wait_until: Wait) -> None:
     async with exec_session(bench) as user:
-        await wait_until(lambda: host.frames)
-        transport = user._conn.transport  # type: ignore[union-attr]
-        transport.pause_reading()
-        for _ in range(3000):
-            await host.say(ExecMessage(1, b"x" * 32_768))
-            if CloseExec(1) in host.frames:
-                break
-        await wait_until(lambda: CloseExec(1) in host.frames)
-        (session,) = bench.master.sessions.exec_sessions._open.values()
-        assert sum(map(len, session._queue)) <= 2 * WINDOW_BYTES + 1000
-        transport.resume_reading()
-        while (message := await user.receive()).data == b"x" * 32_768:
-            pass
-        over = exec_protocol.from_task(message.data)
-        assert over == Exited(None, "more was on the way from host h1 than may be")
+        (agent,) = await wait_until(lambda: host.streams)
+        await user.send_bytes(b"x" * (MAX_FRAME_BYTES + 2))
+        assert await is_cut(agent)
 
 
-async def test_a_message_that_is_too_long_ends_the_session(bench: Bench, host: Host, wait_until: Wait) -> None:
-    async with exec_session(bench) as user:
-        await wait_until(lambda: host.frames)
-        await host.say(ExecMessage(1, b"x" * (MAX_MESSAGE_BYTES + 1)))
-        assert "more was on the way" in await last_word(user)
-    host.frames.clear()
-    async with exec_session(bench) as user:
-        await wait_until(lambda: host.frames)
-        await user.send_bytes(b"x" * (MAX_MESSAGE_BYTES + 1))
-        await wait_until(lambda: host.frames[1:] == [CloseExec(2)])
-    host.frames.clear()
-    async with exec_session(bench) as user:
-        await wait_until(lambda: host.frames)
-        await user.send_str("text")
-        await wait_until(lambda: host.frames[1:] == [CloseExec(3)])
-
-
-async def test_a_host_cannot_write_to_sessions_of_another(bench: Bench, host: Host, wait_until: Wait) -> None:
+async def test_a_key_opens_nothing_on_another_host(bench: Bench, host: Host) -> None:
     bench.host_up("h2")
-    async with connected(bench, "h2") as other, exec_session(bench) as user:
-        await wait_until(lambda: host.frames)
-        await other.say(ExecMessage(1, b"from h2"), ExecEnded(1))
-        await other.websocket.close()
-        await wait_until(lambda: list(bench.master.sessions.by_host) == ["h1"])
-        await host.say(ExecMessage(1, b"from h1"))
-        assert (await user.receive()).data == b"from h1"
+    granted = await bench.post("/v1/jobs/1/exec", {"task": 0})
+    async with connected(bench, "h2"):
+        with pytest.raises(aiohttp.WSServerHandshakeError, match=r"^404"):
+            await bench.http.ws_connect(bench.url + granted["stream"].replace("h1", "h2"))

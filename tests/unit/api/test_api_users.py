@@ -127,7 +127,6 @@ NAMING = {
 QUERIES = {"/v1/ps": "?job=1", "/v1/ranking": "?jobs=1"}
 #: Routes that name no job, but give each caller what is theirs; they have tests of their own.
 SELECTING = {
-    "GET /v1/exec/{visit}": Permission.SUBMIT,
     "GET /v1/users": Permission.VIEW,
     "POST /v1/jobs/bulk": Permission.SUBMIT,
 }
@@ -326,13 +325,16 @@ async def test_searches_and_the_keys_of_shells_reach_only_what_is_ones_own(lab: 
     done = await lab("bob", "POST /v1/jobs/bulk", {"action": "cancel", "search": {}, "newest": 1})
     assert (done["changed"], done["not_allowed"]) == (0, 1)
     lab.bench.assign(1, 0)
-    async with connected(lab.bench):
-        key = (await lab("ann", "POST /v1/jobs/1/exec", {"argv": ["env"]}))["visit"]
-        for who, path in (("bob", key), ("shared", f"ann%01{key}")):
-            with pytest.raises(aiohttp.WSServerHandshakeError, match="404"):
-                await lab.bench.http.ws_connect(f"{lab.bench.url}/v1/exec/{path}", headers=lab.headers(who))
-        async with lab.bench.http.ws_connect(f"{lab.bench.url}/v1/exec/{key}", headers=lab.headers("ann")) as shell:
-            assert not shell.closed
+    async with connected(lab.bench) as host:
+        granted = await lab("ann", "POST /v1/jobs/1/exec", {"argv": ["env"]})
+        stream, key = granted["stream"], granted["visit"]
+        for who, path, status in (
+            ("bob", stream, 403), ("shared", stream, 404), ("shared", stream.replace(key, f"ann%01{key}"), 404),
+        ):  # fmt: skip
+            with pytest.raises(aiohttp.WSServerHandshakeError, match=f"^{status}"):
+                await lab.bench.http.ws_connect(lab.bench.url + path, headers=lab.headers(who))
+        async with lab.bench.http.ws_connect(lab.bench.url + stream, headers=lab.headers("ann")):
+            assert host.orders[-1].opens.argv == ("env",)
 
 
 async def test_only_administrators_raise_priorities(lab: Lab) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from depalma.model.protocols import exec_sessions as exec_protocol
 from depalma.model.protocols.exec_sessions import (
-    CHUNK_BYTES,
+    MAX_DATA_BYTES,
     WINDOW_BYTES,
     Credit,
     Data,
@@ -21,8 +21,15 @@ from depalma.model.protocols.exec_sessions import (
     Size,
 )
 
-FROM_USER = [Data(0, b"\0\xff" * 9), Credit(9), End(), Signal("INT"), Size(24, 80), Data(0, b"x" * CHUNK_BYTES)]
-FROM_TASK = [Data(1, b"\0\xff"), Data(2, b""), Credit(9), Exited(3), Exited(None, "lost"), Data(1, b"x" * CHUNK_BYTES)]
+FROM_USER = [Data(0, b"\0\xff" * 9), Credit(9), End(), Signal("INT"), Size(24, 80), Data(0, b"x" * MAX_DATA_BYTES)]
+FROM_TASK = [
+    Data(1, b"\0\xff"),
+    Data(2, b""),
+    Credit(9),
+    Exited(3),
+    Exited(None, "lost"),
+    Data(1, b"x" * MAX_DATA_BYTES),
+]
 
 
 def test_messages_survive_their_encoding():
@@ -37,7 +44,7 @@ def test_messages_survive_their_encoding():
         (Signal("KILL"), "signal 'KILL'; allowed: HUP, INT, QUIT, USR1, USR2, TERM"),
         (Size(0, 80), "a window of 0 rows and 80 columns; allowed: 1 to 10000"),
         (Size(24, 10_001), "a window of 24 rows and 10001 columns"),
-        (Data(0, b"x" * (CHUNK_BYTES + 1024)), "a message of "),
+        (Data(0, b"x" * (MAX_DATA_BYTES + 1024)), "a message of "),
         (Exited(0), "a message that is none"),
     ],
 )
@@ -73,7 +80,7 @@ def test_no_more_is_on_the_way_than_was_agreed():
     flight = InFlight()
     flight.add(WINDOW_BYTES)
     assert flight.room_bytes == 0
-    with pytest.raises(ProtocolViolation, match=r"262145 bytes on the way; allowed: 262144"):
+    with pytest.raises(ProtocolViolation, match=r"2097153 bytes on the way; allowed: 2097152"):
         flight.add(1)
     flight.consumed(10)
     flight.add(10)

@@ -1,22 +1,22 @@
-"""/v1/jobs/{id}/exec, /attach, /tunnel, and /v1/exec/{visit}: the ways into a running task.
+"""/v1/jobs/{id}/exec, /attach and /tunnel: the ways into a running task.
 
 The request comes first: any master takes it, and it is recorded as an event, or refused with a reason. The user then
-connects a stream with the key of that request (task_streams.py), or one plain WebSocket to the leader.
+connects a stream with the key of that request (task_streams.py).
 """
 
 from __future__ import annotations
 
 from urllib.parse import quote
 
-from aiohttp import WSCloseCode, web
+from aiohttp import web
 from msgspec import Struct
 
+from depalma.master.api.client_versions import require_own_release
 from depalma.master.api.context import Api, now
 from depalma.master.api.problems import Problem, bad_field, shown
 from depalma.master.api.request_parsing import BodyDecoder, plain_key
 from depalma.master.api.route import Mode, Permission, Route
 from depalma.master.api.routes.jobs import find_job
-from depalma.master.api.routes.task_streams import require_upgrade
 from depalma.master.leader.exec_sessions import COME_WITHIN_S, ExecRequest
 from depalma.master.state.commands import ExecTask, LogCommandRejected
 from depalma.master.state.handlers.exec import exec_target
@@ -24,10 +24,7 @@ from depalma.master.state.jobs import Job
 from depalma.model import AttemptRef
 from depalma.model.api.views import ExecGranted
 from depalma.model.protocols.agents import OpenExec, OpenTerminal, OpenTunnel
-from depalma.model.protocols.exec_sessions import MAX_MESSAGE_BYTES, MAX_SIDE
-
-#: How often a user's client is pinged; one that does not answer is disconnected.
-ALIVE_S = 10.0
+from depalma.model.protocols.exec_sessions import MAX_SIDE
 
 
 class ExecToStart(Struct, frozen=True, forbid_unknown_fields=True):
@@ -62,8 +59,12 @@ _ATTACH = BodyDecoder(TerminalToAttach)
 async def start(api: Api, request: web.Request) -> web.StreamResponse:
     """Records an exec session in a running task, and returns the key with which the client connects to it.
 
-    The answer's `path` is a WebSocket that ends with its connection, and its `stream` one that can be resumed. An
-    `Idempotency-Key` must consist of letters and digits here.
+    Connect to the answer's `stream` within 15 seconds. An `Idempotency-Key` must consist of letters and digits here.
+
+    Each message of the stream is a msgpack array. The user sends `["data", 0, BYTES]` (at most 256 KiB), `["end"]`,
+    `["signal", "INT"]` and `["size", ROWS, COLUMNS]`. The task sends `["data", 1, BYTES]`, with 2 for stderr, and at
+    last `["over", EXIT_CODE, ERROR]`. Both confirm data with `["credit", N]`, and at most 2 MiB may be unconfirmed, or
+    256 KiB from a terminal. When the stream ends, the command is killed.
     """
     job = find_job(api, request.match_info["job"])
     wanted = _checked(await api.parsed(request, _EXEC))
@@ -121,6 +122,7 @@ async def attach(api: Api, request: web.Request) -> web.StreamResponse:
 
 def _key(request: web.Request) -> str:
     """Returns the request's Idempotency-Key, which also names the session in the URL that the client connects to."""
+    require_own_release(request.headers.get("User-Agent", ""), "to enter a task")  # 0.7 cannot read the answer.
     key = plain_key(request)
     if not (key.isascii() and key.isalnum()):
         raise bad_field("Idempotency-Key", key, "letters and digits: it becomes part of a path")
@@ -141,17 +143,13 @@ def _target(api: Api, job: Job, task: int | None) -> tuple[AttemptRef, str]:
 
 
 def _grant(api: Api, job: Job, key: str, opens: OpenExec | OpenTunnel, host: str) -> ExecGranted:
-    """Registers a session that the client may open within COME_WITHIN_S, and returns the paths at which to connect.
-
-    `path` is the plain WebSocket, which only exec sessions have. `stream` is the resumable stream.
-    """
+    """Registers a session that the client may open within COME_WITHIN_S, and returns the path of its stream."""
     exec_sessions = api.services.sessions.exec_sessions
     exec_sessions.expect(
         api.caller.stream_key(job, key), ExecRequest(opens, host, exec_sessions.clock() + COME_WITHIN_S)
     )
-    path = f"/v1/exec/{key}" if type(opens) is OpenExec else ""
     stream = f"/v1/streams/{opens.job}/{key}?host={quote(host)}"
-    return ExecGranted(key, path, f"{opens.job}.{opens.task}", opens.attempt, host, stream)
+    return ExecGranted(key, f"{opens.job}.{opens.task}", opens.attempt, host, stream)
 
 
 def _check_size(wanted: ExecToStart | TerminalToAttach) -> None:
@@ -170,33 +168,6 @@ def _checked(wanted: ExecToStart) -> ExecToStart:
     return wanted
 
 
-async def connect(api: Api, request: web.Request) -> web.StreamResponse:
-    """Serves the WebSocket of an exec session, and relays between the user and the process.
-
-    The key in the path works once, within 15 seconds. Each message is a msgpack array. The user sends
-    `["data", 0, BYTES]` (at most 32 KiB), `["end"]`, `["signal", "INT"]` and `["size", ROWS, COLUMNS]`. The task sends
-    `["data", 1, BYTES]`, with 2 for stderr, and at last `["over", EXIT_CODE, ERROR]`. Both confirm data with
-    `["credit", N]`, and at most 256 KiB may be unconfirmed. When the connection ends, the command is killed.
-    """
-    # Checked before the key is used up, so that a request without an upgrade does not cost the session.
-    websocket = web.WebSocketResponse(
-        max_msg_size=MAX_MESSAGE_BYTES + 1, compress=False, timeout=1.0, heartbeat=ALIVE_S
-    )
-    require_upgrade(request)
-    exec_sessions = api.services.sessions.exec_sessions
-    key = request.match_info["visit"]
-    wanted = exec_sessions.take(api.caller.scoped(key)) if key.isalnum() else None
-    if wanted is None or type(wanted.opens) is not OpenExec:
-        raise Problem(
-            "unknown_visit", "no exec session with this key is waiting: it has expired, or was opened already"
-        )
-    await websocket.prepare(request)
-    await exec_sessions.serve(websocket, wanted.host, wanted.opens)
-    if not websocket.closed:
-        await websocket.close(code=WSCloseCode.OK)
-    return websocket
-
-
 ROUTES = (
     Route("POST", "/v1/jobs/{job}/exec", Permission.ENTER, start, Mode.WRITE,
           "Request an exec session: a command, or a shell, in a running task", body=_EXEC, returns=ExecGranted),
@@ -204,6 +175,4 @@ ROUTES = (
           "Request a tunnel to the ports of a running task", body=_TUNNEL, returns=ExecGranted),
     Route("POST", "/v1/jobs/{job}/attach", Permission.ENTER, attach, Mode.WRITE,
           "Request a session on the terminal of a running task", body=_ATTACH, returns=ExecGranted),
-    Route("GET", "/v1/exec/{visit}", Permission.ENTER, connect, Mode.LEADER, "Connect to an exec session (WebSocket)",
-          other_statuses=(101,)),
 )  # fmt: skip

@@ -45,8 +45,8 @@ async def connect_user(api: Api, request: web.Request) -> web.StreamResponse:
 
     Each frame begins with its kind (1 byte) and the bytes of messages sent and received so far (8 bytes each,
     big-endian). Kind 0 begins a connection, first from the host; then send again what it has not received. Kind 1
-    carries a message; those of an exec session may have 256 KiB here, and 2 MiB may be unconfirmed. Send kind 2, an
-    acknowledgement, every 2 s. Kind 3 ends the stream with a reason, and is answered by the same kind.
+    carries a message, as the route that gave the key describes. Send kind 2, an acknowledgement, every 2 s. Kind 3 ends
+    the stream with a reason, and is answered by the same kind.
     """
     patience_s = query_integer(request, "patience_s", COMMAND_PATIENCE_S, least=1, most=MAX_PATIENCE_S)
     is_direct = query_flag(request, "direct")
