@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections import deque
 from collections.abc import Callable, Iterable
 
 from aiohttp import WSCloseCode, web
@@ -25,8 +24,6 @@ log = logging.getLogger(__name__)
 OUTBOX_LIMIT_BYTES = 64 * 1024 * 1024
 #: A sender of much data continues once less than this is queued.
 QUEUED_BYTES = 8 * 1024 * 1024
-#: Limit of queued bulk frames; more senders wait.
-BULK_FRAMES = 4
 #: Confirmations of reports are collected for this long.
 CONFIRM_S = 0.05
 
@@ -78,9 +75,6 @@ class AgentSession:
         self._outbox: list[bytes] = []
         self._outbox_bytes = 0
         self._unconfirmed: list[AttemptRef] = []  #: committed reports that the agent is yet to be told of
-        self._bulk: deque[bytes] = deque()  #: frames that are sent after those in the outbox
-        self._bulk_room = asyncio.Event()
-        self._bulk_room.set()
         self._has_work = asyncio.Event()  #: wakes `write_outbox`: a frame is queued
         self._outbox_taken = asyncio.Event()  #: the outbox is being written, or the session is over
         self._is_over = False
@@ -121,17 +115,6 @@ class AgentSession:
             self._outbox_taken.clear()
             await self._outbox_taken.wait()
 
-    async def send_bulk(self, frame: ToAgent) -> None:
-        """Queues a frame of low priority, once there is room for it. Errors: ConnectionError."""
-        while not self._bulk_room.is_set():
-            await self._bulk_room.wait()
-        if self._is_over:
-            raise ConnectionError(f"host {self.host} disconnected")
-        self._bulk.append(protocol.encode(frame))
-        if len(self._bulk) >= BULK_FRAMES:
-            self._bulk_room.clear()
-        self._has_work.set()
-
     async def write_outbox(self) -> None:
         """Writes queued frames until cancelled or disconnected."""
         with contextlib.suppress(ConnectionError):
@@ -141,13 +124,9 @@ class AgentSession:
                 await self._write()
 
     async def _write(self) -> None:
-        """Writes the outbox, and then one bulk frame."""
+        """Writes the outbox."""
         frames, self._outbox, self._outbox_bytes = self._outbox, [], 0
         self._outbox_taken.set()
-        if self._bulk:
-            frames.append(self._bulk.popleft())
-            self._bulk_room.set()
-            self._has_work.set()
         for data in frames:
             await self._websocket.send_bytes(data)
 
@@ -200,7 +179,6 @@ class AgentSession:
         """Fails all pending queries and sends: the connection is closed."""
         self._is_over = True
         self._outbox_taken.set()
-        self._bulk_room.set()  # wakes the waiting senders
         for waiting in self._answers.values():
             if not waiting.done():
                 waiting.set_exception(ConnectionError(f"host {self.host} disconnected"))
