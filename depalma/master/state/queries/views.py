@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from itertools import islice
 
 from msgspec.structs import replace
@@ -44,7 +44,7 @@ from depalma.model.software.code_tree import CodeEntry
 from depalma.model.submission.typed_commands import command_line
 
 __all__ = [
-    "code_view", "command_of", "host_view", "is_awaited", "job_cause", "job_reason", "job_view", "task_cause",
+    "code_standing", "code_view", "command_of", "host_view", "job_cause", "job_reason", "job_view", "task_cause",
     "task_view", "task_views",
 ]  # fmt: skip
 _CAUSE_CHARACTERS = 300
@@ -415,18 +415,33 @@ def is_awaited(host: Host) -> bool:
     return host.state not in ("down", "lost") and not (host.lag is not None and host.lag.kicked)
 
 
-def code_view(state: ClusterState, entry: CodeEntry, withdrawn_by: int = 0) -> CodeView:
-    """Returns the view of an entry of the code log, with the hosts that have acknowledged it and those that have not.
+def code_standing(
+    hosts: Collection[Host], entry: CodeEntry, withdrawn_by: int
+) -> tuple[list[Host], list[Host], list[Host]]:
+    """Returns the hosts that have an entry of the code log, those for which it waits, and the others that lack it.
 
     No host lacks an entry that a rollback has withdrawn, and only those have it that had applied it by then.
     """
-    hosts = sorted(state.hosts.values(), key=lambda host: host.name)
-    behind = [host for host in hosts if host.code_index < entry.index and not withdrawn_by]
-    holders = [host for host in hosts if host.code_index >= entry.index]
+    index, is_rollback = entry.index, entry.is_rollback
     if withdrawn_by:
-        holders = [host for host in holders if entry.index in host.acknowledgements]
-    # A rollback is what brings back the hosts that were kicked out.
-    missing = [host.name for host in behind if is_awaited(host) or (entry.is_rollback and host.state == "up")]
+        return [host for host in hosts if host.code_index >= index and index in host.acknowledgements], [], []
+    holders, missing, absent = [], [], []
+    for host in hosts:
+        if host.code_index >= index:
+            holders.append(host)
+        # A rollback is what brings back the hosts that were kicked out.
+        elif is_awaited(host) or (is_rollback and host.state == "up"):
+            missing.append(host)
+        else:
+            absent.append(host)
+    return holders, missing, absent
+
+
+def code_view(state: ClusterState, entry: CodeEntry, withdrawn_by: int = 0) -> CodeView:
+    """Returns the view of an entry of the code log, with the hosts that have it and those that have not."""
+    hosts = sorted(state.hosts.values(), key=lambda host: host.name)
+    holders, missing, absent = code_standing(hosts, entry, withdrawn_by)
+    behind = sorted([*missing, *absent], key=lambda host: host.name)
     runs = {host.name: host.runs.get(entry.index) for host in (hosts if withdrawn_by else behind)}
     return CodeView(
         index=entry.index,
@@ -437,13 +452,13 @@ def code_view(state: ClusterState, entry: CodeEntry, withdrawn_by: int = 0) -> C
         added_at=entry.added_at,
         added_by=entry.added_by,
         acknowledged=tuple(host.name for host in holders),
-        missing=tuple(missing),
+        missing=tuple(host.name for host in missing),
         requirements=entry.requirements,
         rollback_of=entry.rollback_of,
         argv=entry.argv,
         timeout_s=entry.timeout_s,
         lagging={host.name: host.lag.reason for host in behind if host.lag is not None},
-        absent={host.name: host.shown_state for host in behind if host.name not in missing},
+        absent={host.name: host.shown_state for host in absent},
         failed={name: run.exit_code for name, run in runs.items() if run is not None and run.exit_code},
         withdrawn_by=withdrawn_by,
     )
