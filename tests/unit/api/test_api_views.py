@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from depalma.master.api.app import API
-from depalma.master.state.commands import AckCode
+from depalma.master.state.commands import AckCode, LagCode
 from depalma.master.web.app import ROUTES
 from depalma.model import CodeView, EventView, HostView, LoadFigures, LoadHistory, LoadPoint, MasterView, Report
 from depalma.model.software.code_tree import code_tree_at, sign, tree_digest
@@ -178,6 +178,17 @@ async def test_code_is_added_listed_and_waited_for(bench: Bench) -> None:
     bench.master.apply(AckCode("h1", "h1-1", 1, tree, "signature", 5.0))
     assert (await waiting)["acknowledged"] == ["h1"]
     assert len((await bench.get("/v1/code"))["entries"]) == 1
+
+
+async def test_the_pages_of_the_code_log_count_the_hosts_that_its_list_names(bench: Bench) -> None:
+    """A withdrawn entry is lacked by no host, and a rollback waits for a host that was kicked out."""
+    bench.host_up()
+    await bench.post("/v1/code/run", {"argv": ["false"]}, 201)
+    bench.master.apply(LagCode("h1", "h1-1", 0, "it fails", kicked=True, at=5.0))
+    await bench.post("/v1/code/rollback", {"index": 0}, 201)
+    listed, rows = (await bench.get("/v1/code"))["entries"], (await bench.get("/v1/code-log"))["entries"]
+    named = [tuple(len(entry.get(kind, ())) for kind in ("acknowledged", "missing", "absent")) for entry in listed]
+    assert [(row["hosts"], row["missing"], row["absent"]) for row in rows] == named[::-1] == [(0, 1, 0), (0, 0, 0)]
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from bisect import bisect_left
 from collections.abc import Container, Iterator
 from difflib import SequenceMatcher
 from itertools import takewhile
@@ -21,7 +20,7 @@ from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.views.caches import CACHES
 from depalma.master.api.views.parameters import PAGE_QUERY, page_of
 from depalma.master.blobs.service import UnknownBlob
-from depalma.master.state.queries.views import is_awaited
+from depalma.master.state.queries.views import code_standing
 from depalma.model.api.cluster_views import CodeDiff, CodePage, CodeRow, FileChange
 from depalma.model.software.code_tree import COMMAND, CodeEntry, code_tree_at, withdrawals
 
@@ -36,27 +35,27 @@ _CONTEXT = 3
 
 async def log(api: Api, request: web.Request) -> web.StreamResponse:
     """Lists the entries of the code log, newest first, with how many hosts have applied each and how many have not."""
-    page, hosts = page_of(request), api.state.hosts.values()
-    of_all = sorted(host.code_index for host in hosts)
-    of_awaited = sorted(host.code_index for host in hosts if is_awaited(host))
-    withdrawn = withdrawals(api.state.code)
-    rows = [
-        CodeRow(
-            index=entry.index,
-            name="" if entry.kind == COMMAND else entry.name,
-            kind=entry.kind,
-            size_bytes=entry.size_bytes,
-            added_at=entry.added_at,
-            added_by=entry.added_by,
-            rollback_of=entry.rollback_of,
-            withdrawn_by=withdrawn.get(entry.index, 0),
-            hosts=len(of_all) - bisect_left(of_all, entry.index),
-            missing=bisect_left(of_awaited, entry.index),
-            absent=bisect_left(of_all, entry.index) - bisect_left(of_awaited, entry.index),
-        )
-        for entry in api.state.code[::-1][page]
-    ]
+    page, withdrawn = page_of(request), withdrawals(api.state.code)
+    rows = [_row(api, entry, withdrawn.get(entry.index, 0)) for entry in api.state.code[::-1][page]]
     return api.reply(request, CodePage(api.state.code_index, page.start, rows))
+
+
+def _row(api: Api, entry: CodeEntry, withdrawn_by: int) -> CodeRow:
+    """Returns an entry's row in a list, which counts the hosts that its view names, and has nothing of a command."""
+    holders, missing, absent = code_standing(api.state.hosts.values(), entry, withdrawn_by)
+    return CodeRow(
+        index=entry.index,
+        name="" if entry.kind == COMMAND else entry.name,
+        kind=entry.kind,
+        size_bytes=entry.size_bytes,
+        added_at=entry.added_at,
+        added_by=entry.added_by,
+        rollback_of=entry.rollback_of,
+        withdrawn_by=withdrawn_by,
+        hosts=len(holders),
+        missing=len(missing),
+        absent=len(absent),
+    )
 
 
 async def diff(api: Api, request: web.Request) -> web.StreamResponse:
