@@ -19,9 +19,9 @@ from pathlib import Path
 from depalma.master.jobarchive import record as records  # bin/quickstart makes a .venv with it
 from depalma.master.jobarchive.database import Database
 from depalma.master.jobarchive.record import Record
-from depalma.master.jobarchive.search import JobQuery
 from depalma.master.state.completions import Completions
 from depalma.master.state.jobs import Job
+from depalma.master.state.queries.job_matches import JobQuery
 from depalma.master.state.task_states import FAILED, LOST, SUCCEEDED
 from depalma.model import JobSpec
 

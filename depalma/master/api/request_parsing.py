@@ -6,7 +6,7 @@ import asyncio
 import re
 import time
 import uuid
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC
 from itertools import compress, islice
@@ -325,6 +325,14 @@ def query_choice(request: web.Request, field: str, choices: Sequence[str], defau
     if text not in choices:
         raise bad_field(field, text, ", ".join(choices))
     return text
+
+
+def states_of(query: Mapping[str, str], allowed: Collection[str]) -> frozenset[str]:
+    """Returns the states of `state=a,b`."""
+    states = frozenset(query["state"].split(",") if "state" in query else ())
+    if wrong := states.difference(allowed):
+        raise bad_field("state", min(wrong), ", ".join(allowed))
+    return states
 
 
 def query_moment(request: web.Request, field: str) -> float | None:

@@ -47,6 +47,18 @@ def host_without_data(bench: Bench) -> None:
     bench.master.blobs.hosts.receive(HostLink("h1", None, bool), Holdings({}, 9))
 
 
+async def test_no_route_calls_a_host_drained_that_may_have_data(bench: Bench) -> None:
+    host_without_data(bench)
+    assert (await bench.post("/v1/hosts/h1/drain"))["state"] == "drained"
+    bench.master.blobs.leads = True  # Only a leader knows where the copies are.
+    bench.master.blobs.hosts.of("h1").close()
+    (listed,), found = (await bench.get("/v1/hosts"))["hosts"], await bench.get("/v1/search/hosts?state=draining")
+    assert listed["state"] == "draining"
+    assert [(row["state"], row["reason"]) for row in found["hosts"]] == [("draining", listed["reason"])]
+    assert (await bench.get("/v1/summary"))["hosts"] == found["states"] == {"draining": 1}
+    assert (await bench.get("/v1/host-map"))["states"] == ["draining"]
+
+
 async def test_a_drain_without_a_body(bench: Bench) -> None:
     host_without_data(bench)
     assert (await bench.post("/v1/hosts/h1/drain"))["state"] == "drained"

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import time
+
+from depalma.master.state.commands import CancelJobs, ForgetJobs
+
 JOB = {"kind": "command", "argv": ["cat", "gru\u0308n"]}
 
 
@@ -11,8 +15,14 @@ async def test_a_name_is_the_same_however_its_accents_are_coded(bench):
     job = (await bench.post("/v1/jobs", JOB | names, 201))["id"]
     spec = bench.master.state.jobs[job].spec
     assert (spec.name, spec.user, spec.tags, spec.argv) == ("grün", "grün", ("grün",), ("cat", "gru\u0308n"))
-    for query in ("name=grün", "name=gru\u0308*", "user=grün", "tag=grün", "tag=gru\u0308n"):
-        assert [one["id"] for one in (await bench.get(f"/v1/jobs?all=1&{query}"))["jobs"]] == [job, stored_earlier]
+    bench.master.apply(CancelJobs("", (stored_earlier,), time.time()))
+    for is_archived in (False, True):
+        if is_archived:
+            bench.master.apply(ForgetJobs((stored_earlier,), time.time()))
+        for query in ("name=grün", "name=gru\u0308*", "user=grün", "tag=grün", "tag=gru\u0308n"):
+            for route in ("jobs?all=1", "search/jobs?archive=1"):
+                found = (await bench.get(f"/v1/{route}&{query}"))["jobs"]
+                assert [one["id"] for one in found] == [job, stored_earlier], (route, query, is_archived)
 
 
 async def test_times_in_a_query(bench):

@@ -15,11 +15,11 @@ from depalma.master.api.job_actions import DONE, NOT_YOURS, sort_out
 from depalma.master.api.job_previews import preview_of, refusals
 from depalma.master.api.previews import PREVIEW_QUERY, previewed
 from depalma.master.api.problems import Problem, bad_field
-from depalma.master.api.request_parsing import BodyDecoder, idempotency_key, plain_key, query_flag
+from depalma.master.api.request_parsing import BodyDecoder, idempotency_key, plain_key, states_of
 from depalma.master.api.route import Mode, Permission, Route
 from depalma.master.api.routes.job_listing import STATES
 from depalma.master.api.views.job_search import FIELDS, search_of
-from depalma.master.api.views.parameters import sort_of, states_of
+from depalma.master.api.views.parameters import sort_of
 from depalma.master.state.commands import (
     AnyLogCommand,
     CancelJobs,
@@ -51,7 +51,6 @@ async def bulk(api: Api, request: web.Request) -> web.StreamResponse:
     Give the `newest` of the search that you have looked at, so that later jobs are left alone. The work is done in
     parts. After a 503, repeat the request with the same key; no part is done twice.
     """
-    query_flag(request, "dry_run")  # A mistake in it is named before the search is made.
     wanted: BulkAction = await api.parsed(request, _BULK)
     if wrong := wanted.search.keys() - FIELDS:
         raise bad_field("search", min(wrong), ", ".join(sorted(FIELDS)))
@@ -91,12 +90,12 @@ async def bulk(api: Api, request: web.Request) -> web.StreamResponse:
 
 def _found(api: Api, wanted: BulkAction) -> Steps[list[Job]]:
     """Returns the matching jobs up to `wanted.newest`: the user has not seen later ones in the list."""
-    conditions, states = search_of(api, wanted.search), states_of(wanted.search, STATES)
+    fits, states = search_of(api, wanted.search).predicate(api.state), states_of(wanted.search, STATES)
     state, without, found = api.state, set(wanted.without), []
     for job in list(state.jobs.values()):
         if job.id > wanted.newest:
             break
-        if job.id not in without and (not states or job.state() in states) and conditions.fits(state, job):
+        if job.id not in without and (not states or job.state() in states) and fits(job):
             found.append(job)
         yield
     return found

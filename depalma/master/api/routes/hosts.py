@@ -87,13 +87,22 @@ _HOSTS = BodyDecoder(GroupHosts)
 _OWNER = BodyDecoder(OwnerChange)
 
 
-def view_of(api: Api, host: Host) -> HostView:
+def state_of(api: Api, host: Host) -> str:
+    """Returns the state that a host's view has, without making the view. It drains while its data are needed."""
+    return "draining" if _copies_obstacle(api, host) else host.shown_state
+
+
+def brief_view_of(api: Api, host: Host) -> HostView:
     """Returns a host with its load and last contact, which only the leader knows."""
     sessions = api.services.sessions
     view = host_view(api.state, host, sessions.load_of(host.name), sessions.last_seen_s(host.name))
     obstacle = _copies_obstacle(api, host)
-    if obstacle:
-        view = replace(view, state="draining", reason=f"{view.reason}; {obstacle}")
+    return replace(view, state="draining", reason=f"{view.reason}; {obstacle}") if obstacle else view
+
+
+def view_of(api: Api, host: Host) -> HostView:
+    """Returns a host, also with its problems, the commands that outlive its agent, and what the caller can do."""
+    sessions, view = api.services.sessions, brief_view_of(api, host)
     problems = sessions.health.problems_of(host.name)
     if advice := sessions.waiting_agent(host.name):
         problems = (HostProblem(AGENT_WAITS, advice), *problems)
@@ -127,7 +136,7 @@ def _copies_obstacle(api: Api, host: Host) -> str:
     Only the leader knows where the copies are. A drained host is needed again if another holder is lost afterwards.
     """
     blobs = api.services.blobs
-    if not blobs.leads or host.drain is None or host.attempts or host.state in ("lost", "down"):
+    if host.drain is None or not blobs.leads or host.attempts or host.state in ("lost", "down"):
         return ""
     return blobs.copies.drain_obstacle(host.name)
 

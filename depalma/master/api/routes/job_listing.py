@@ -16,13 +16,13 @@ from aiohttp import web
 
 from depalma.master.api.context import Api, now
 from depalma.master.api.problems import bad_field
-from depalma.master.api.request_parsing import MAX_INTEGER, query_flag, query_integer, query_moment
+from depalma.master.api.request_parsing import MAX_INTEGER, query_flag, query_integer, query_moment, states_of
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.schemas import JobList
 from depalma.master.jobarchive.archive import ArchivePaused
-from depalma.master.jobarchive.search import JobQuery
 from depalma.master.jobarchive.usage import host_uses, job_use
 from depalma.master.state.jobs import Job
+from depalma.master.state.queries.job_matches import JobQuery
 from depalma.master.state.queries.views import job_view
 from depalma.master.state.steps import Steps
 from depalma.model import TaskState
@@ -149,21 +149,12 @@ def _wanted(request: web.Request, **times: float | None) -> JobQuery:
     """Returns the filter that a request's query describes, with the given bounds of time."""
     query = request.query
     return JobQuery(
-        states=_states(query.get("state")),
+        states=states_of(query, STATES),
         tag=query.get("tag"),
         user=query.get("user"),
         name=query.get("name"),
         **times,
     )
-
-
-def _states(text: str | None) -> frozenset[str]:
-    """Parses a comma-separated list of job states. Errors: Problem bad_field."""
-    states = frozenset(text.split(",")) if text is not None else frozenset()
-    for state in states:
-        if state not in STATES:
-            raise bad_field("state", state, ", ".join(STATES))
-    return states
 
 
 _LIST_QUERY = frozenset({"state", "tag", "name", "user", "all", "since", "until", "limit", "before"}) | READ_QUERY

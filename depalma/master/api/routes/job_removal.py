@@ -11,7 +11,7 @@ from depalma.master.api.job_previews import groups_of, ids_named, refusals, subj
 from depalma.master.api.permissions import refusal
 from depalma.master.api.previews import PREVIEW_QUERY, digest_of, previewed
 from depalma.master.api.problems import Problem, bad_field
-from depalma.master.api.request_parsing import BodyDecoder, idempotency_key, query_flag
+from depalma.master.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.master.api.route import Mode, Permission, Route
 from depalma.master.api.routes.job_listing import MAX_PAGE
 from depalma.master.state.commands import RemoveJobs
@@ -36,7 +36,6 @@ _WANTED = BodyDecoder(JobsToRemove)
 
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     """Removes what the jobs have stored, or nothing if one of them is refused."""
-    query_flag(request, "dry_run")  # A mistake in it is named before any job is looked at.
     wanted: JobsToRemove = await api.parsed(request, _WANTED)
     blobs, jobs = api.services.blobs, await _own_jobs(api, (*wanted.jobs, *wanted.unless_kept))
     unless_kept = tuple(sorted(set(jobs).difference(wanted.jobs)))

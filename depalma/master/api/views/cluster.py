@@ -13,14 +13,14 @@ from typing import Any, get_args
 from aiohttp import web
 
 from depalma.master.api.context import Api
+from depalma.master.api.request_parsing import states_of
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
-from depalma.master.api.routes.hosts import find_host
+from depalma.master.api.routes.hosts import brief_view_of, find_host, state_of
 from depalma.master.api.views.caches import CACHES
 from depalma.master.api.views.job_search import job_rows
-from depalma.master.api.views.parameters import PAGE_QUERY, page_of, sort_of, states_of, text_of
+from depalma.master.api.views.parameters import PAGE_QUERY, page_of, sort_of, text_of
 from depalma.master.state.hosts import Host
 from depalma.master.state.queries.job_matches import JobSearch, count_by_state, first_jobs
-from depalma.master.state.queries.obstacles import public_reason
 from depalma.master.state.queries.slots import slots_and_use
 from depalma.master.state.task_states import WAITING_WORDS
 from depalma.model import HostState
@@ -49,23 +49,23 @@ def _hosts(api: Api) -> list[Host]:
 
 
 def _row(api: Api, host: Host) -> HostRow:
-    """Returns a host's row in a list. Only callers who may read all jobs see the full reason for its state."""
-    load = api.services.sessions.load_of(host.name)
+    """Returns a host's row in a list, which is a part of what the caller sees of the host."""
+    view = api.visible(brief_view_of(api, host))
     return HostRow(
-        name=host.name,
-        state=host.shown_state,
-        reason=host.shown_reason if api.caller.reads_all else public_reason(host),
-        failed_check=host.failed_check,
-        since=host.shown_since,
-        groups=host.groups,
-        person=host.person,
-        slots=host.slots,
-        running=len(host.attempts),
-        cpu_percent=round(load.cpu_percent),
-        memory_percent=round(load.memory_percent),
-        code_index=host.code_index,
-        version=host.facts.version if host.facts else "",
-        python=host.facts.python if host.facts else "",
+        name=view.name,
+        state=view.state,
+        reason=view.reason,
+        failed_check=view.failed_check,
+        since=view.since,
+        groups=view.groups,
+        person=view.person,
+        slots=view.slots,
+        running=view.running,
+        cpu_percent=round(view.load.cpu_percent),
+        memory_percent=round(view.load.memory_percent),
+        code_index=view.code_index,
+        version=view.version,
+        python=view.python,
     )
 
 
@@ -83,8 +83,7 @@ async def summary(api: Api, request: web.Request) -> web.StreamResponse:
         for keys, states in ((jobs, _BEGUN), (with_waiting, ()), (jobs, ("failed", "timed_out", "lost")))
     )
     hosts = state.hosts.values()
-    words = [host.shown_state for host in hosts]
-    troubled = [host for host, word in zip(hosts, words, strict=True) if word in _TROUBLE]
+    troubled = [host for host in hosts if host.shown_state in _TROUBLE]
     slots, used_slots = slots_and_use(state)
     answer = Summary(
         cluster=services.config.cluster,
@@ -92,7 +91,7 @@ async def summary(api: Api, request: web.Request) -> web.StreamResponse:
         term=services.replica.term,
         jobs=count_by_state(jobs),
         tasks=tasks,
-        hosts=dict(Counter(words).items()),
+        hosts=dict(Counter(state_of(api, host) for host in hosts)),
         slots=slots,
         used_slots=used_slots,
         finished_per_s=services.rates.finished_per_s(),
@@ -113,24 +112,25 @@ async def search(api: Api, request: web.Request) -> web.StreamResponse:
     `sort` is `name`, `state`, `slots`, `running`, `cpu` or `memory`.
     """
     query, page, load_of = request.query, page_of(request), api.services.sessions.load_of
+    hosts = _hosts(api)
+    shown = {host.name: state_of(api, host) for host in hosts}
     sorts: dict[str, Callable[[Host], Any]] = {
-        "state": lambda host: host.shown_state,
+        "state": lambda host: shown[host.name],
         "slots": lambda host: host.slots,
         "running": lambda host: len(host.attempts),
         "cpu": lambda host: load_of(host.name).cpu_percent,
         "memory": lambda host: load_of(host.name).memory_percent,
     }
     sort, descending = sort_of(query, ["name", *sorts], "name")
-    hosts = _hosts(api)
     if group := query.get("group"):
         hosts = [host for host in hosts if group in host.groups]
     if user := query.get("person"):
         hosts = [host for host in hosts if host.person == user]
     if words := text_of(query, "q").lower().split():
         hosts = [host for host in hosts if all(map(_searched(host).__contains__, words))]
-    counts = Counter[str]([host.shown_state for host in hosts])
+    counts = Counter[str]([shown[host.name] for host in hosts])
     if states := states_of(query, get_args(HostState)):
-        hosts = [host for host in hosts if host.shown_state in states]
+        hosts = [host for host in hosts if shown[host.name] in states]
     if sort in sorts:
         hosts.sort(key=sorts[sort], reverse=descending)
     elif descending:
@@ -150,7 +150,7 @@ async def host_map(api: Api, request: web.Request) -> web.StreamResponse:
     hosts = _hosts(api)
     answer = HostMap(
         [host.name for host in hosts],
-        [host.shown_state for host in hosts],
+        [state_of(api, host) for host in hosts],
         [host.slots for host in hosts],
         [len(host.attempts) for host in hosts],
     )

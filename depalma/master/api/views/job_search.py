@@ -11,16 +11,16 @@ from msgspec.structs import replace
 from depalma.master.api.context import Api
 from depalma.master.api.job_actions import with_actions
 from depalma.master.api.problems import bad_field
-from depalma.master.api.request_parsing import query_flag
+from depalma.master.api.request_parsing import query_flag, states_of
 from depalma.master.api.route import Mode, Permission, Route
 from depalma.master.api.routes.job_listing import STATES
 from depalma.master.api.views.caches import CACHES
-from depalma.master.api.views.parameters import PAGE_QUERY, number_of, page_of, states_of, text_of
+from depalma.master.api.views.parameters import PAGE_QUERY, number_of, page_of, text_of
 from depalma.master.api.views.ranking import Ranking
 from depalma.master.jobarchive.archive import ArchivePaused
 from depalma.master.jobarchive.matches import ArchivedMatches
 from depalma.master.state.printable_text import moment
-from depalma.master.state.queries.job_matches import NOT_YET, SORTS, JobSearch, count_by_state, first_jobs
+from depalma.master.state.queries.job_matches import SORTS, JobQuery, JobSearch, count_by_state, first_jobs
 from depalma.master.state.queries.views import job_view
 from depalma.model import JobView
 from depalma.model.api.job_views import JobsFound
@@ -51,16 +51,17 @@ def search_of(api: Api, query: Mapping[str, str]) -> JobSearch:
     """Returns the search that a query describes. Its words match only commands that the caller may read."""
     words, caller = tuple(text_of(query, "q").lower().split()), api.caller
     own = frozenset([caller.name] if caller.is_reader(caller.name) else [])
+    since, until, ended_since = (
+        number_of(query, field, 0.0) if field in query else None for field in ("since", "until", "ended_since")
+    )
+    user, tag, name = (text_of(query, field) or None for field in ("user", "tag", "name"))
     return JobSearch(
+        query=JobQuery(
+            user=user, tag=tag, name=name, submitted_since=since, submitted_before=until, ended_since=ended_since
+        ),
         words=words,
-        user=text_of(query, "user"),
-        tag=text_of(query, "tag"),
         group=text_of(query, "group"),
         host=text_of(query, "host"),
-        since=number_of(query, "since", 0.0),
-        until=number_of(query, "until", NOT_YET),
-        ended_since=number_of(query, "ended_since", 0.0),
-        name=text_of(query, "name"),
         sort=field if (field := query.get("sort", "").removeprefix("-")) in SORTS else "id",
         commands_of=own if words and not caller.reads_all else None,
     )
@@ -81,7 +82,7 @@ async def search(api: Api, request: web.Request) -> web.StreamResponse:
     if query_flag(request, "archive") and not wanted.host:
         with contextlib.suppress(ArchivePaused):  # the notes report it
             older = await caches.archived(api.state, archive, wanted)
-        notes = archive.lacks(wanted.since or wanted.ended_since or None)
+        notes = archive.lacks(wanted.query.submitted_since or wanted.query.ended_since or None)
         if older.searched_to is not None:
             notes.append(f"archived jobs from before {moment(older.searched_to)} were not searched; give `until`")
     keys = [*(await caches.matches(api.state, wanted)).keys.items(), *older.keys.items()]

@@ -48,14 +48,6 @@ def text_of(query: Mapping[str, str], field: str, *, is_name: bool = True) -> st
     return normalised(text.encode(errors="replace").decode()) if is_name else text
 
 
-def states_of(query: Mapping[str, str], allowed: Collection[str]) -> frozenset[str]:
-    """Returns the states of `state=a,b`."""
-    states = frozenset(query["state"].split(",") if "state" in query else ())
-    if wrong := states.difference(allowed):
-        raise bad_field("state", min(wrong), ", ".join(allowed))
-    return states
-
-
 def sort_of(query: Mapping[str, str], allowed: Collection[str], default: str) -> tuple[str, bool]:
     """Returns by what to sort, and whether in descending order."""
     text = query.get("sort", default)

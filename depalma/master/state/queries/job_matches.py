@@ -1,11 +1,12 @@
-"""The jobs that match a search, sorted and counted by state; kept up to date at the cost of what changes. [pure]"""
+"""Conditions on jobs, and the jobs that match them: sorted, counted by state, and updated as they change. [pure]"""
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterable
-from fnmatch import fnmatchcase
+from fnmatch import translate
 from typing import Any
 
 from msgspec import Struct
@@ -13,11 +14,14 @@ from msgspec import Struct
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.jobs import Job
 from depalma.master.state.queries.views import command_of
+from depalma.model.text.names import spellings
 
 #: The value by which a job is sorted, and its id.
 SortKey = tuple[Any, int]
 #: Stands for a time that has not come.
 NOT_YET = 1e18
+#: A name with one of these is a pattern.
+WILDCARD = re.compile(r"[*?\[]")
 #: So much of a command line is searched.
 _COMMAND_CHARACTERS = 1_000
 SORTS: dict[str, Callable[[Job], Any]] = {
@@ -32,18 +36,57 @@ SORTS: dict[str, Callable[[Job], Any]] = {
 }
 
 
-class JobSearch(Struct, frozen=True, kw_only=True):
-    """Conditions on jobs, and their order; what is empty matches all."""
+class JobQuery(Struct, frozen=True, kw_only=True):
+    """The conditions that the archive can also test in SQL; None and empty match any. Times are in epoch seconds."""
 
+    states: frozenset[str] = frozenset()
+    tag: str | None = None
+    user: str | None = None
+    name: str | None = None  #: exact, or a pattern with `*`, `?`, `[…]`
+    submitted_since: float | None = None
+    submitted_before: float | None = None
+    ended_since: float | None = None  #: ended then or later, or has not ended yet
+    ended_before: float | None = None  #: has ended, and before this time
+
+    def name_test(self) -> Callable[[str], bool]:
+        """Returns the test of a job's name."""
+        if self.name is None:
+            return lambda name: True
+        names = spellings(self.name)
+        if not WILDCARD.search(self.name):
+            return names.__contains__
+        pattern = re.compile("|".join(map(translate, names)))
+        return lambda name: name in names or bool(pattern.match(name))
+
+    def predicate(self) -> Callable[[Job], bool]:
+        """Returns the test for jobs of the state."""
+        states, has_name = self.states, self.name_test()
+        tags = None if self.tag is None else frozenset(spellings(self.tag))
+        users = None if self.user is None else spellings(self.user)
+
+        def fits(job: Job) -> bool:
+            spec, ended = job.spec, job.finished_at
+            return (
+                (tags is None or not tags.isdisjoint(spec.tags))
+                and (users is None or spec.user in users)
+                and has_name(spec.name)
+                and (self.submitted_since is None or job.submitted_at >= self.submitted_since)
+                and (self.submitted_before is None or job.submitted_at < self.submitted_before)
+                and (self.ended_since is None or ended is None or ended >= self.ended_since)
+                and (self.ended_before is None or (ended is not None and ended < self.ended_before))
+                and (not states or job.state() in states)
+            )
+
+        return fits
+
+
+class JobSearch(Struct, frozen=True, kw_only=True):
+    """A query, further conditions on jobs, and their order; what is empty matches all."""
+
+    query: JobQuery = JobQuery()
     words: tuple[str, ...] = ()  #: in lower case; each must be in the id, name, user, tags or command
-    user: str = ""
-    tag: str = ""
     group: str = ""
     host: str = ""  #: has tasks there now
-    since: float = 0.0  #: submitted then or later
-    until: float = NOT_YET
-    ended_since: float = 0.0  #: ended then or later, or has not ended
-    name: str = ""  #: exact, or a pattern with `*`, `?`, `[…]`
     sort: str = "id"
     commands_of: frozenset[str] | None = None  #: only the commands of these users may be searched; None = of all
 
@@ -53,23 +96,20 @@ class JobSearch(Struct, frozen=True, kw_only=True):
         text = f"{job} {name} {user} {' '.join(tags)} {readable}".lower()
         return all(word in text for word in self.words)
 
-    def has_name(self, name: str) -> bool:
-        """Returns whether a job's name matches."""
-        return self.name in ("", name) or fnmatchcase(name, self.name)
+    def predicate(self, state: ClusterState) -> Callable[[Job], bool]:
+        """Returns the test for jobs of the state."""
+        fits_query = self.query.predicate()
 
-    def fits(self, state: ClusterState, job: Job) -> bool:
-        """Returns whether a job of the state matches."""
-        spec = job.spec
-        return (
-            self.since <= job.submitted_at < self.until
-            and (job.finished_at or NOT_YET) >= self.ended_since
-            and self.has_name(spec.name)
-            and self.user in ("", spec.user)
-            and self.group in ("", spec.group)
-            and (not self.tag or self.tag in spec.tags)
-            and (not self.host or (self.host in state.hosts and job.id in state.hosts[self.host].by_job))
-            and (not self.words or self.has_words(job.id, spec.name, spec.user, spec.tags, command_of(spec)))
-        )
+        def fits(job: Job) -> bool:
+            spec = job.spec
+            return (
+                fits_query(job)
+                and self.group in ("", spec.group)
+                and (not self.host or (self.host in state.hosts and job.id in state.hosts[self.host].by_job))
+                and (not self.words or self.has_words(job.id, spec.name, spec.user, spec.tags, command_of(spec)))
+            )
+
+        return fits
 
 
 class JobMatches:
@@ -78,7 +118,7 @@ class JobMatches:
     def __init__(self, state: ClusterState, search: JobSearch) -> None:
         self.state = state
         self.stale = list(reversed(state.jobs))
-        self._search = search
+        self._fits, self._value_of = search.predicate(state), SORTS[search.sort]
         self.keys: dict[str, list[SortKey]] = {}  #: by state, sorted
         self._places: dict[int, tuple[str, SortKey]] = {}
 
@@ -89,11 +129,11 @@ class JobMatches:
         """Matches the stale jobs again, and moves them in the sorted lists. Yields regularly, so that other work can
         run.
         """
-        state, fits, value_of = self.state, self._search.fits, SORTS[self._search.sort]
+        state, fits, value_of = self.state, self._fits, self._value_of
         while self.stale:
             number = self.stale.pop()
             job = state.jobs.get(number)
-            new = (job.state(), (value_of(job), number)) if job is not None and fits(state, job) else None
+            new = (job.state(), (value_of(job), number)) if job is not None and fits(job) else None
             old = self._places.get(number)
             if new != old:
                 if old is not None:
