@@ -39,11 +39,10 @@ from depalma.master.jobarchive.peers import BYTES_AT_ONCE, RECORDS_AT_ONCE, Peer
 from depalma.master.jobarchive.ranges import Range, count, shown
 from depalma.master.jobarchive.record import BadRecord, RawRecord, Record, parts
 from depalma.master.jobarchive.results import JobResults
-from depalma.master.jobarchive.search import JobQuery
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.jobs import Job
 from depalma.master.state.printable_text import moment
-from depalma.master.state.queries.job_matches import JobSearch
+from depalma.master.state.queries.job_matches import JobQuery, JobSearch
 from depalma.model import JobView
 from depalma.model.api.accounting import JobUse
 from depalma.model.attempts.ports import ALL_USERS

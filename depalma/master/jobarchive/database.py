@@ -16,8 +16,9 @@ from msgspec import Struct
 
 from depalma.errors import DepalmaError
 from depalma.master.jobarchive.record import Record
-from depalma.master.jobarchive.search import JobQuery, any_spelling, conditions
+from depalma.master.jobarchive.search import SqlCondition, any_spelling, conditions
 from depalma.master.state.queries.fair_losses import fair_losses
+from depalma.master.state.queries.job_matches import JobQuery
 from depalma.model.text.names import spellings
 
 #: `PRAGMA user_version`; increased when older releases cannot read what this one writes.
@@ -339,18 +340,15 @@ class Database(Connection):
         """
         return [job for (job,) in self._db.execute(sql, {"at": at, "limit": limit})]
 
-    def submitted(
-        self, since: float, until: float, user: str, tag: str, *, before: int, limit: int
-    ) -> list[tuple[int, str, float, float]]:
-        """Returns the id, state, submission time and end time of the newest jobs of a period, with ids below `before`.
-
-        `user` and `tag` restrict the jobs unless they are empty.
-        """
-        where = "id < :before AND submitted >= :since AND submitted < :until" + " AND user = :user" * bool(user)
-        where += " AND id IN (SELECT job FROM tags WHERE tag = :tag)" * bool(tag)
-        sql = f"SELECT id, state, submitted, finished FROM jobs WHERE {where} ORDER BY id DESC LIMIT :limit"
-        values = {"since": since, "until": until, "user": user, "tag": tag, "before": before, "limit": limit}
-        return self._db.execute(sql, values).fetchall()
+    def submitted(self, wanted: JobQuery, *, before: int, limit: int) -> list[tuple[int, str, float, float]]:
+        """Returns the id, state, submission time and end time of the newest matching jobs with ids below `before`."""
+        checks = [SqlCondition("id < ?", (before,)), *conditions(wanted)]
+        if wanted.tag is not None:
+            tag = any_spelling("tag", wanted.tag)
+            checks.append(SqlCondition(f"id IN (SELECT job FROM tags WHERE {tag.sql})", tag.values))
+        where, values = " AND ".join(check.sql for check in checks), [one for check in checks for one in check.values]
+        sql = f"SELECT id, state, submitted, finished FROM jobs WHERE {where} ORDER BY id DESC LIMIT ?"
+        return self._db.execute(sql, (*values, limit)).fetchall()
 
     def heads(self, ids: Sequence[int]) -> list[Record]:
         """Returns the records of those of the jobs that are in the file, without their details and tags."""

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from depalma.master.jobarchive.database import Database
 from depalma.master.jobarchive.files import ArchiveFile
@@ -36,12 +37,14 @@ class ArchivedMatches(Struct):
 
 async def archived_matches(wanted: JobSearch, live: Container[int], file: ArchiveFile[Database]) -> ArchivedMatches:
     """Returns the jobs that match and are not `live`. Errors: ArchivePaused."""
-    found = ArchivedMatches()
+    found, ended_since = ArchivedMatches(), wanted.query.ended_since or 0.0
+    # These two are tested here, since SQLite might scan the whole archive for them in one query.
+    read_by = replace(wanted.query, name=None, ended_since=None)
 
     def read(before: int, limit: int, database: Database) -> int:
         """Adds some jobs, and returns the id below which to go on; 0 if there are no more."""
-        rows = database.submitted(wanted.since, wanted.until, wanted.user, wanted.tag, before=before, limit=limit)
-        states = {job: state for job, state, _, ended in rows if job not in live and ended >= wanted.ended_since}
+        rows = database.submitted(read_by, before=before, limit=limit)
+        states = {job: state for job, state, _, ended in rows if job not in live and ended >= ended_since}
         for key in _keys(wanted, list(states), database):
             found.keys.setdefault(states[key[1]], []).append(key)
         if len(rows) < limit:
@@ -61,15 +64,15 @@ async def archived_matches(wanted: JobSearch, live: Container[int], file: Archiv
 
 def _keys(wanted: JobSearch, jobs: list[int], database: Database) -> list[SortKey]:
     """Returns the sort keys of those of the jobs that match the search's words, group and name."""
-    if wanted.sort == "id" and not (wanted.words or wanted.group or wanted.name):
+    if wanted.sort == "id" and not (wanted.words or wanted.group or wanted.query.name):
         return [(0, job) for job in jobs]  # Reading their heads would take several times as long.
-    keys, value_of = [], _SORTS[wanted.sort]
+    keys, value_of, has_name = [], _SORTS[wanted.sort], wanted.query.name_test()
     for job in database.heads(jobs):
         try:
             head = read_head(job.head)
         except BadRecord:
             continue  # A damaged record is replaced when it is listed or shown.
-        if wanted.group not in ("", head.group) or not wanted.has_name(job.name):
+        if wanted.group not in ("", head.group) or not has_name(job.name):
             continue
         if not wanted.words or wanted.has_words(job.id, job.name, job.user, head.tags, head.command):
             keys.append((value_of(job, head), job.id))

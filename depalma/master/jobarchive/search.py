@@ -1,52 +1,11 @@
-"""`JobQuery`: conditions on jobs, as a predicate for live ones and as SQL for archived ones. [pure]"""
+"""The conditions of a `JobQuery` as SQL, for archived jobs. [pure]"""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable
-from fnmatch import translate
-
 from msgspec import Struct
 
-from depalma.master.state.jobs import Job
+from depalma.master.state.queries.job_matches import WILDCARD, JobQuery
 from depalma.model.text.names import spellings
-
-_FUZZED = re.compile(r"[*?\[]")
-
-
-class JobQuery(Struct, frozen=True, kw_only=True):
-    """Conditions on jobs; None and empty match any. Times are seconds since the epoch."""
-
-    states: frozenset[str] = frozenset()
-    tag: str | None = None
-    user: str | None = None
-    name: str | None = None  #: exact, or a pattern with `*`, `?`, `[…]`
-    ended_since: float | None = None  #: ended then or later, or has not ended yet
-    submitted_before: float | None = None
-    ended_before: float | None = None  #: has ended, and before this time
-
-    def predicate(self) -> Callable[[Job], bool]:
-        """Returns the test for live jobs."""
-        states = self.states
-        tags = None if self.tag is None else frozenset(spellings(self.tag))
-        users = None if self.user is None else spellings(self.user)
-        names = None if self.name is None else spellings(self.name)
-        since, submitted, before = self.ended_since, self.submitted_before, self.ended_before
-        pattern = re.compile("|".join(map(translate, names))) if names and _FUZZED.search(names[0]) else None
-
-        def fits(job: Job) -> bool:
-            spec, ended = job.spec, job.finished_at
-            return (
-                (tags is None or not tags.isdisjoint(spec.tags))
-                and (users is None or spec.user in users)
-                and (names is None or spec.name in names or (pattern is not None and bool(pattern.match(spec.name))))
-                and (since is None or ended is None or ended >= since)
-                and (submitted is None or job.submitted_at < submitted)
-                and (before is None or (ended is not None and ended < before))
-                and (not states or job.state() in states)
-            )
-
-        return fits
 
 
 class SqlCondition(Struct, frozen=True):
@@ -73,6 +32,8 @@ def conditions(wanted: JobQuery) -> list[SqlCondition]:
         low = wanted.ended_since if wanted.ended_since is not None else 0.0
         high = wanted.ended_before if wanted.ended_before is not None else 1e18
         found.append(SqlCondition("finished >= ? AND finished < ?", (low, high), "jobs_finished"))
+    if wanted.submitted_since is not None:
+        found.append(SqlCondition("submitted >= ?", (wanted.submitted_since,)))
     if wanted.submitted_before is not None:
         found.append(SqlCondition("submitted < ?", (wanted.submitted_before,)))
     return found
@@ -89,7 +50,7 @@ def _name(name: str) -> SqlCondition:
 
     A literal prefix lets the index narrow the search.
     """
-    fuzzed = _FUZZED.search(name)
+    fuzzed = WILDCARD.search(name)
     if fuzzed is None:
         return SqlCondition("name = ?", (name,), "jobs_name")
     # SQLite says [^…] where the shell, and fnmatch, say [!…].

@@ -19,10 +19,10 @@ from depalma.master.jobarchive.archive import ArchiveLimits, ArchivePaused, JobA
 from depalma.master.jobarchive.database import Database
 from depalma.master.jobarchive.files import FILE
 from depalma.master.jobarchive.peers import KEEP_PATH, KeepAnswer, KeepRequest, RecordsRequest
-from depalma.master.jobarchive.search import JobQuery
 from depalma.master.state import commands as c
 from depalma.master.state.jobs import Job
 from depalma.master.state.machine import ClusterStateMachine
+from depalma.master.state.queries.job_matches import JobQuery
 from depalma.master.state.snapshot.new_cluster import begin_anew
 from depalma.model import JobSpec
 

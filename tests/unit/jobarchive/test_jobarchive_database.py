@@ -15,7 +15,7 @@ from depalma.master.jobarchive import database as tables
 from depalma.master.jobarchive.database import Database, Dropped
 from depalma.master.jobarchive.ranges import count, shown, without
 from depalma.master.jobarchive.record import Head, Record
-from depalma.master.jobarchive.search import JobQuery
+from depalma.master.state.queries.job_matches import JobQuery
 
 STATES = ("succeeded", "failed", "cancelled")
 NAMES = ("train-1", "train-2", "build", "a[1]", "*", "", "é-x", "Train-1")
