@@ -21,7 +21,7 @@ from depalma.model import FINAL_STATES, TaskView
 from depalma.model.output.lines import Search
 from depalma.model.output.tail import AttemptTail, OutputTail, unpack
 
-STREAMS = ("stdout", "stderr", "both")
+_STREAMS = ("stdout", "stderr", "both")
 #: Most output bytes in one response; larger pieces would delay the agent's other frames.
 MAX_LOG_BYTES = 1024 * 1024
 #: How long an agent may take to answer.
@@ -53,12 +53,9 @@ async def logs(api: Api, request: web.Request) -> web.StreamResponse:
     `Depalma-Attempt` says whose output it is, and `Depalma-Note` always means a gap. If the output comes from the
     masters, who keep the last 64 KiB of each stream, `Depalma-Kept` is the offset of its first byte.
     """
-    job, index = find_task(api, request.match_info["task"])
-    stream = query_choice(request, "stream", STREAMS, "stdout")
-    number = query_integer(request, "attempt", 0)
+    reader = OutputReader(api, request)
     offset = query_integer(request, "offset", 0)
     limit = query_integer(request, "limit", MAX_LOG_BYTES, least=1, most=MAX_LOG_BYTES)
-    reader = OutputReader(api, job.id, index, number, stream)
     piece = await reader.read(offset, limit, query_wait_s(request))
     headers = {
         "Content-Type": "application/octet-stream",
@@ -75,19 +72,26 @@ async def logs(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 class OutputReader:
-    """One request for output: finds the attempt and asks its host until there is something to return."""
+    """One request for output: finds the attempt and asks its host until there is something to return.
 
-    def __init__(self, api: Api, job: int, index: int, attempt: int, stream: str, *, count_lines: bool = False) -> None:
+    The request names the task, the `stream` and the `attempt`. A reader `of_lines` also learns the numbers of lines.
+    """
+
+    def __init__(self, api: Api, request: web.Request, *, of_lines: bool = False) -> None:
         self._api = api
+        found, index = find_task(api, request.match_info["task"])
+        self.stream = query_choice(request, "stream", _STREAMS, "stdout")
+        job, attempt = found.id, query_integer(request, "attempt", 0)
+        if of_lines:  # A view of lines reads several times, and each read must be of the same attempt.
+            attempt = attempt or found.last_attempt(index)
         # The masters have only the end of a long output. The rest is with the task that has really run.
-        origin = found.origin_of(index) if (found := api.state.jobs.get(job)) else None
+        origin = found.origin_of(index)
         self._is_reused = origin is not None
         if origin is not None and attempt <= 1 and origin[0] in api.state.jobs:
             (job, index), attempt = origin, 0
         self._job = job
         self._index = index
-        self._stream = stream
-        self._count_lines = count_lines
+        self._count_lines = of_lines
         self._requested = attempt  #: 0: the last one
         self._number = attempt
 
@@ -167,7 +171,7 @@ class OutputReader:
     @property
     def _where(self) -> str:
         """The stream, task and attempt that are being read, in words for a message."""
-        what = "the output" if self._stream == "both" else self._stream
+        what = "the output" if self.stream == "both" else self.stream
         return f"{what} of task {self._job}.{self._index}, attempt {self._number}"
 
     async def _piece(self, host: str, offset: int, limit: int, search: Search | None) -> OutputPiece:
@@ -189,7 +193,7 @@ class OutputReader:
             output = await ask(
                 host,
                 ref,
-                self._stream,
+                self.stream,
                 offset,
                 limit,
                 ASK_S,
@@ -241,9 +245,9 @@ class OutputReader:
             tail = await self._tail(found)
         except Problem:  # The host's copy is all that is left.
             return piece
-        if not tail.shows_damage(self._stream, piece.data, piece.offset, piece.size_bytes):
+        if not tail.shows_damage(self.stream, piece.data, piece.offset, piece.size_bytes):
             return piece
-        data, begin = tail.of(self._stream)
+        data, begin = tail.of(self.stream)
         before_tail = piece.data[: max(0, begin - piece.offset)].rstrip(b"\0")
         if before_tail and not self._count_lines:  # The views of lines need output without a gap.
             return OutputPiece(before_tail, False, piece.offset, size_bytes=begin + len(data), complete=True)
@@ -278,7 +282,7 @@ class OutputReader:
 
     def _piece_of_tail(self, tail: AttemptTail, problem: str, offset: int, limit: int) -> OutputPiece:
         """Cuts the requested piece from the masters' tail, with a note if output before it is missing."""
-        data, begin = tail.of(self._stream)
+        data, begin = tail.of(self.stream)
         size_bytes = begin + len(data)
         start = max(begin, min(offset, size_bytes))
         skipped = start - begin
@@ -288,7 +292,7 @@ class OutputReader:
             note = f"{self._where}: only the last {len(data)} of {size_bytes} bytes are kept: {problem}"
             if offset:
                 note += f"; {start - offset} bytes are missing after the first {offset}"
-        stdout_bytes = 0 if self._stream == "stderr" else len(tail.stdout[skipped : skipped + limit])
+        stdout_bytes = 0 if self.stream == "stderr" else len(tail.stdout[skipped : skipped + limit])
         return OutputPiece(
             some,
             ended=start + len(some) == size_bytes,

@@ -9,26 +9,17 @@ from aiohttp import web
 
 from depalma.master.api.context import Api
 from depalma.master.api.problems import bad_field
-from depalma.master.api.request_parsing import MAX_INTEGER, query_choice, query_flag, query_integer
+from depalma.master.api.request_parsing import MAX_INTEGER, query_flag, query_integer
 from depalma.master.api.route import Mode, Permission, Route
 from depalma.master.api.routes.archived_jobs import or_archived
-from depalma.master.api.routes.logs import MAX_LOG_BYTES, STREAMS, OutputReader
-from depalma.master.api.routes.tasks import find_task, no_logs
+from depalma.master.api.routes.logs import MAX_LOG_BYTES, OutputReader
+from depalma.master.api.routes.tasks import no_logs
 from depalma.master.api.views.parameters import PAGE_QUERY, text_of
 from depalma.model.api.job_views import Line, OutputHits, OutputWindow
 from depalma.model.output import lines as output_lines
 
 #: A search that has found nothing for so long answers with how far it came.
 SEARCH_S = 1.0
-
-
-def _reader(api: Api, request: web.Request) -> OutputReader:
-    """Returns a reader of the task, attempt and stream that a request names."""
-    job, index = find_task(api, request.match_info["task"])
-    stream = query_choice(request, "stream", STREAMS, "stdout")
-    # The attempt is fixed here, so that all reads of one request are of the same attempt.
-    attempt = query_integer(request, "attempt", 0) or job.last_attempt(index)
-    return OutputReader(api, job.id, index, attempt, stream, count_lines=True)
 
 
 async def window(api: Api, request: web.Request) -> web.StreamResponse:
@@ -40,7 +31,7 @@ async def window(api: Api, request: web.Request) -> web.StreamResponse:
     offset, before = query_integer(request, "offset", -1), query_integer(request, "before", MAX_INTEGER)
     if offset >= 0 and "before" in request.query:
         raise bad_field("before", before, "either `offset` or `before`")
-    reader = _reader(api, request)
+    reader = OutputReader(api, request, of_lines=True)
     # A read of no bytes tells the size of the output, and the offset from which it is kept.
     whole = await reader.read(0, 0, 0.0)
     end = min(before, whole.size_bytes)
@@ -55,7 +46,7 @@ async def window(api: Api, request: web.Request) -> web.StreamResponse:
         data = output_lines.last_lines(piece.data, cut=start > whole.offset)
         start = piece.offset + len(piece.data) - len(data)
     skipped = start - piece.offset
-    if request.query.get("stream") == "both":
+    if reader.stream == "both":
         lines, from_stderr = output_lines.numbered_by_stream(data, start, _runs_within(piece.runs, skipped, len(data)))
     else:
         lines, from_stderr = output_lines.numbered(data, start), []
@@ -91,7 +82,7 @@ async def search(api: Api, request: web.Request) -> web.StreamResponse:
     `q` is plain text. The case of ASCII letters is ignored unless `case=1`.
     """
     case, limit = query_flag(request, "case"), query_integer(request, "limit", 100, least=1, most=1_000)
-    offset, reader = query_integer(request, "offset", 0), _reader(api, request)
+    offset, reader = query_integer(request, "offset", 0), OutputReader(api, request, of_lines=True)
     text = text_of(request.query, "q", is_name=False)
     if not text or "\n" in text:
         raise bad_field("q", text, "the text to look for, on one line")
