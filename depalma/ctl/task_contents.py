@@ -10,13 +10,12 @@ from typing import TYPE_CHECKING, Literal
 from depalma.client.output.task_output import BOTH
 from depalma.client.routes import job_output
 from depalma.ctl.session import CliSession
+from depalma.model.output.lines import MAX_CONTENTS
 from depalma.model.task_states import FINAL_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import TaskContentsJson, TaskViewJson
 
-#: As `model.api.job_views.MAX_CONTENTS`, whose import would slow the start of `depalmactl logs`.
-_AT_ONCE = 250
 #: By `result`, `stdout`, `stderr` and `both`. What is not here has to be asked for with a request of its own.
 Contents = dict[str, bytes]
 
@@ -25,7 +24,7 @@ def with_contents(
     session: CliSession, tasks: Iterable[TaskViewJson], of: Literal["result", "output"]
 ) -> Iterator[tuple[TaskViewJson, Contents]]:
     """Pairs tasks of one job with what the masters have whole of the attempts that these views show."""
-    for batch in batched(tasks, _AT_ONCE, strict=False):
+    for batch in batched(tasks, MAX_CONTENTS, strict=False):
         ended = [task["index"] for task in batch if task["state"] in FINAL_STATES and task["attempt"]]
         answer = session.run(job_output.contents_unless_refused(batch[0]["job"], ended, of)) if ended[1:] else None
         found = {(one["index"], one["attempt"]): one for one in answer["tasks"]} if answer else {}

@@ -54,7 +54,7 @@ async def test_what_ends_together_goes_as_one_blob(
     ((digest, blob),) = leader.blobs.items()
     for task, tail in enumerate(kept):
         assert (tail.digest, tail.lost) == (digest, "")
-        assert unpack(items.read(blob, tail.item)) == AttemptTail(b"%d" % task * 65_536, 100_000, b"", 0)
+        assert unpack(items.read(blob, tail.item)) == AttemptTail(b"%d" % task * 65_536, 100_000, b"", 0, ())
 
 
 async def test_nobody_waits_long_for_masters_that_do_not_take_it(
@@ -89,17 +89,17 @@ async def test_an_agent_reports_where_the_end_of_output_is(
         assert (report.outcome, report.exit_code) == ("failed", 3)
         assert report.tail is not None
         tail = unpack(items.read(leader.blobs[report.tail.digest], report.tail.item))
-        assert tail == AttemptTail(b"y\n" * 32_768, 100_000, b"err\n", 4)
+        assert tail == AttemptTail(b"y\n" * 32_768, 100_000, b"err\n", 4, ())
 
         report = await leader.run(JobSpec(kind="command", argv=("echo", "word")), job=2)
         assert report.tail is not None
-        assert unpack(report.tail.inline) == AttemptTail(b"word\n", 5, b"", 0)
+        assert unpack(report.tail.inline) == AttemptTail(b"word\n", 5, b"", 0, ())
 
         printing = JobSpec(kind="function", function="builtins:print")
         report = await leader.run(printing, job=3, argument=pickle.dumps((None, ("y" * 300,), {})))
         assert report.tail is not None
         tail = unpack(items.read(leader.blobs[report.tail.digest], report.tail.item))
-        assert tail == AttemptTail(b"y" * 300 + b"\n", 301, b"", 0)
+        assert tail == AttemptTail(b"y" * 300 + b"\n", 301, b"", 0, ())
 
         for job, spec in ((4, JobSpec(kind="command", argv=("true",))), (5, printing)):
             report = await leader.run(

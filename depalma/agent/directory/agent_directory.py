@@ -191,10 +191,10 @@ class OutputFiles:
 
     def tail(self, ref: AttemptRef) -> AttemptTail:
         """Returns the end of what an ended attempt wrote. Errors: OSError."""
-        (out, out_bytes), (err, err_bytes) = (
-            read_slice(self.final(*ref, stream), -TAIL_BYTES, TAIL_BYTES) for stream in ("stdout", "stderr")
-        )
-        return AttemptTail(out, out_bytes, err, err_bytes)
+        files = {stream: self.final(*ref, stream) for stream in ("stdout", "stderr")}
+        ends = {stream: read_slice(path, -TAIL_BYTES, TAIL_BYTES) for stream, path in files.items()}
+        cut = tuple(stream for stream, (data, _) in ends.items() if data and output_limit.gap_in(str(files[stream])))
+        return AttemptTail(*ends["stdout"], *ends["stderr"], cut)
 
     def short_tail(self, ref: AttemptRef) -> OutputTail:
         """Returns an ended attempt's output if it fits into a report; else an empty tail, which is uploaded later."""

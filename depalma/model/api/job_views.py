@@ -15,8 +15,6 @@ from depalma.model.output.ranking import RankedTask
 
 #: A line of output: the offset of its first byte, and its text without the line feed.
 Line = tuple[int, str]
-#: Most tasks whose contents one request asks for.
-MAX_CONTENTS = 250
 
 
 class JobsFound(Struct, frozen=True):

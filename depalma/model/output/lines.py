@@ -14,6 +14,8 @@ from typing import NamedTuple
 #: Text, whether the case of its ASCII letters counts, and the most lines to find.
 Search = tuple[bytes, bool, int]
 MAX_LINES = 2_000
+#: Most tasks whose outputs or results one request asks for.
+MAX_CONTENTS = 250
 #: Of a line that was found, so many bytes before and after the text are shown.
 _AROUND = 200
 _CONTINUATION = bytes(range(0x80, 0xC0))

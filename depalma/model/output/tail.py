@@ -39,6 +39,8 @@ class AttemptTail(Struct, frozen=True, array_like=True, gc=False):
     stdout_bytes: int
     stderr: bytes
     stderr_bytes: int
+    #: the streams whose middle the host has dropped, as they were over the limit; None in a tail from before 0.8
+    cut: tuple[str, ...] | None = None
 
     def of(self, stream: str) -> tuple[bytes, int]:
         """Returns the end of `stdout`, `stderr` or `both`, and the offset in the whole at which it begins."""

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+import msgspec
 import pytest
 
 from depalma import items
@@ -136,6 +137,18 @@ async def test_output_that_neither_the_host_nor_the_masters_have_is_named(bench:
     data, headers = await read(bench, f"{job}.0/logs?offset=5")
     assert (data, headers["Depalma-Ended"]) == (b"end", "true")
     assert "power cut; 92 bytes are missing after the first 5" in headers["Depalma-Note"]
+
+
+@pytest.mark.parametrize(("cut", "is_given"), [((), True), (("stdout",), False), (None, False)])
+async def test_contents_leave_out_what_the_host_has_cut(bench: Bench, cut: Any, is_given: bool) -> None:
+    """Only in a tail of an earlier release, which does not record it, does the text of the host's note decide."""
+    text, job = b"a\n[depalma: 5 bytes are missing here; see output_limit_bytes]\nz", bench.submit()
+    fields = [text, len(text), b"", 0]
+    bench.host_up()
+    bench.assign(job, 0)
+    bench.finish(job, 0, tail=OutputTail(msgspec.msgpack.encode(fields if cut is None else [*fields, cut])))
+    (found,) = (await bench.get(f"/v1/jobs/{job}/contents?of=output&tasks=0"))["tasks"]
+    assert (bool(found.get("stdout")), found["stderr"]) == (is_given, "")
 
 
 async def test_zeros_that_the_task_has_written_are_no_damage(bench: Bench, agent: Agent) -> None:

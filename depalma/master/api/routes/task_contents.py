@@ -16,13 +16,13 @@ from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.routes.jobs import find_job
 from depalma.master.blobs.service import BadBlob, UnknownBlob
 from depalma.master.state.completions import FinishedTask
-from depalma.model.api.job_views import MAX_CONTENTS, JobContents, TaskContents
+from depalma.model.api.job_views import JobContents, TaskContents
+from depalma.model.output.lines import MAX_CONTENTS
 from depalma.model.output.tail import unpack
+from depalma.upgrades.output_tails import cut_streams
 
 #: An answer takes no further task once it has so many bytes.
 _MOST_BYTES = 4 * 1024 * 1024
-#: Part of what a host writes into output that it has cut (agent/monitor/output_limit.py). Such output is left to it.
-_GAP_NOTE = b" bytes are missing here"
 
 
 async def contents(api: Api, request: web.Request) -> web.StreamResponse:
@@ -64,7 +64,7 @@ async def _output(api: Api, index: int, done: FinishedTask) -> TaskContents | No
 
     def whole(stream: str) -> bytes | None:
         data, begin = tail.of(stream)
-        return None if begin or _GAP_NOTE in data else data
+        return None if begin or stream in cut_streams(tail) else data  # Only the host can explain a gap.
 
     return TaskContents(index, done.attempt, stdout=whole("stdout"), stderr=whole("stderr"))
 

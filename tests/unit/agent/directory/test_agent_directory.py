@@ -116,13 +116,15 @@ def test_the_end_of_output_is_inline_when_it_is_short(tmp_path: Path) -> None:
     output.final(*ref, "stdout").parent.mkdir()
     output.final(*ref, "stderr").write_bytes(b"e" * 50)
     output.final(*ref, "stdout").write_bytes(b"o" * 200)
-    assert unpack(output.short_tail(ref).inline) == AttemptTail(b"o" * 200, 200, b"e" * 50, 50)
+    assert unpack(output.short_tail(ref).inline) == AttemptTail(b"o" * 200, 200, b"e" * 50, 50, ())
 
     output.final(*ref, "stdout").write_bytes(b"o" * 100_000 + b"end")
 
     assert output.short_tail(ref).is_due
     tail = output.tail(ref)
     assert tail.of("stdout") == (b"o" * 65_533 + b"end", 34_467)
+    cut(output.final(*ref, "stdout"), 1_000, running=False)
+    assert (tail.cut, output.tail(ref).cut) == ((), ("stdout",))
     assert tail.of("stderr") == (b"e" * 50, 0)
 
 
