@@ -351,7 +351,6 @@ class EventViewJson(TypedDict, total=False):
 
 class ExecGrantedJson(TypedDict, total=False):
     visit: str
-    path: str
     task: str
     attempt: int
     host: str
