@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import aiohttp
 import pytest
 
+from depalma.master.api.app import API
 from depalma.master.leader import exec_sessions
 from depalma.master.leader.exec_sessions import PER_HOST, PER_LEADER
 from depalma.model.protocols import agents as protocol
@@ -32,6 +33,7 @@ class Host:
 
     def __init__(self, bench: Bench, name: str, websocket: aiohttp.ClientWebSocketResponse) -> None:
         self.bench, self.headers, self.websocket = bench, credentials(name), websocket
+        self.answers = True
         self.orders: list[ConnectStream] = []
         self.closed: list[StreamClosed] = []
         self.streams: list[aiohttp.ClientWebSocketResponse] = []
@@ -41,7 +43,8 @@ class Host:
             match frame := protocol.decode_to_agent(message.data):
                 case ConnectStream():
                     self.orders.append(frame)
-                    await self.answer(frame)
+                    if self.answers:
+                        await self.answer(frame)
                 case StreamClosed():
                     self.closed.append(frame)
 
@@ -223,3 +226,18 @@ async def test_a_key_opens_nothing_on_another_host(bench: Bench, host: Host) -> 
     async with connected(bench, "h2"):
         with pytest.raises(aiohttp.WSServerHandshakeError, match=r"^404"):
             await bench.http.ws_connect(bench.url + granted["stream"].replace("h1", "h2"))
+
+
+async def test_a_host_cannot_take_the_stream_of_another(bench: Bench, host: Host, wait_until: Wait) -> None:
+    bench.host_up("h2")
+    host.answers = False
+    granted = await bench.post("/v1/jobs/1/exec", {"task": 0})
+    user = asyncio.ensure_future(bench.http.ws_connect(bench.url + granted["stream"]))
+    (order,) = await wait_until(lambda: host.orders)
+    of_h2 = {**credentials("h2"), "Authorization": f"Bearer {bench.app[API].authentication.token_of('h2')}"}
+    with pytest.raises(aiohttp.WSServerHandshakeError, match=r"^403"):
+        await bench.http.ws_connect(f"{bench.url}/v1/agent/streams/{order.ticket}", headers=of_h2)
+    await host.answer(order)
+    async with await user as connection:
+        await host.streams[0].send_bytes(b"from h1")
+        assert (await connection.receive()).data == b"from h1"
