@@ -57,6 +57,7 @@ from depalma.model.api.views import ExecGranted
 from depalma.model.protocols.http_headers import LATE_TYPE
 from depalma.model.protocols.results import TaskResult
 from depalma.model.submission.reuse import ReuseForecast
+from depalma.model.task_states import CUT_SHORT_STATES
 from depalma.shipping.pickling import Nested
 
 if TYPE_CHECKING:
@@ -627,7 +628,7 @@ class AsyncJobHandle(TaskSequence[AsyncTaskFuture], AsyncCaller):
             if result.state != "succeeded" and not return_errors:
                 result = await self._run(self._first_failure_in_gang(results, result))
             handle = AsyncTaskHandle(self, result)
-            failed = result.state == "pruned" or (return_errors and result.state != "succeeded")
+            failed = result.state in CUT_SHORT_STATES or (return_errors and result.state != "succeeded")
             yield await (handle.error() if failed else handle.result())
             index += 1
 

@@ -35,6 +35,7 @@ from depalma.client.submission.specs import PreparedJob
 from depalma.errors import DepalmaError
 from depalma.model import Payload
 from depalma.model.protocols.results import TaskResult
+from depalma.model.task_states import UNFINISHED_STATES
 from depalma.model.text.id_lists import ids_text
 from depalma.shipping import large_data
 from depalma.shipping.results import Data
@@ -221,7 +222,7 @@ class ClientCore:
 
     def unfinished_among(self, jobs: set[int], deadline_s: float) -> list[int]:
         """Returns those of the jobs that wait or run, also after `close`. Errors: NoLeader, Rejected."""
-        query = {"state": "held,blocked,queued,running,suspended", "before": max(jobs) + 1}
+        query = {"state": ",".join(UNFINISHED_STATES), "before": max(jobs) + 1}
         query["limit"] = min(max(jobs) - min(jobs) + 1, _REMEMBERED_JOBS)
         with self.connections.temporary() as pool:
             views = api_call.run(calls.jobs(query), partial(pool.call_once, deadline_s=deadline_s))

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from depalma.client.routes import jobs as job_routes
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
-from depalma.model.task_states import FINAL_STATES
+from depalma.model.task_states import FINAL_STATES, WAITING_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson
@@ -30,7 +30,7 @@ def _verdict(view: JobViewJson) -> str:
 
 
 def _waits(view: JobViewJson) -> bool:
-    return view["state"] in ("queued", "held", "blocked", "assigned")
+    return view["state"] in (*WAITING_STATES, "assigned")
 
 
 def say_why_it_waits(session: CliSession, job: int) -> None:

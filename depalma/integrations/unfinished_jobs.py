@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, get_args
+from typing import TYPE_CHECKING
 
-from depalma.model.task_states import FINAL_STATES, TaskState
+from depalma.model.task_states import UNFINISHED_STATES
 
 if TYPE_CHECKING:
     from depalma.client.client import Client
 
-_STATES = ",".join(state for state in get_args(TaskState) if state not in FINAL_STATES)
+_STATES = ",".join(UNFINISHED_STATES)
 
 
 def unfinished_jobs(client: Client, tag: str | None = None) -> set[int]:

@@ -16,6 +16,7 @@ from depalma.model.output.tail import not_kept
 from depalma.model.protocols.agents import (
     JobTemplate,
 )
+from depalma.model.task_states import CUT_SHORT_STATES, DONE_STATES, OWN_ENDS
 
 #: Job templates that are remembered without any attempt here: the leader sends each only once per connection.
 _IDLE_JOBS = 10_000
@@ -90,7 +91,7 @@ class AttemptBook:
         due = report.tail is not None and report.tail.is_due
         directory = report.directory if report.directory is not None and report.directory.is_due else None
         # `keep` is looked at only now, since it can be set late, and must not change where and how a task starts.
-        is_done = report.outcome in ("succeeded", "pruned")
+        is_done = report.outcome in DONE_STATES
         stores_left = is_done and attempt.job.spec.keep and not attempt.job.spec.outputs and directory is not None
         outputs = attempt.job.spec.outputs if is_done else ()
         blames = outcomes.may_be_neighbours_fault(attempt, report)
@@ -106,7 +107,7 @@ class AttemptBook:
         is_superseded = report.outcome == "moved" and attempt.job.spec.restartable and not agent_stops
         named = () if is_superseded else attempt.job.spec.outputs
         commits = bool(attempt.exit_version)
-        may_lack = bool(attempt.job.spec.gang) or report.outcome == "pruned"
+        may_lack = bool(attempt.job.spec.gang) or report.outcome in CUT_SHORT_STATES
         self._actions.append(
             ev.Upload(
                 attempt.ref,
@@ -125,7 +126,7 @@ class AttemptBook:
             )
         )
         # A failed commit makes a success a failure, and a good one makes the checkpoint exit code a move.
-        commit_decides = commits and report.outcome in ("succeeded", "failed")
+        commit_decides = commits and report.outcome in OWN_ENDS
         if not (result.digest or outputs or stores_left or commit_decides or checks_reads):
             # Its outcome is certain: if this agent dies now, its monitor reports it, and only the output is lost.
             tail = _OUTPUT_LOST if due else report.tail

@@ -21,6 +21,7 @@ from depalma.model.data.checkpoints import EXIT, SIGNAL, with_checkpoint_problem
 from depalma.model.machines.gpu_fractions import WHOLE
 from depalma.model.output.lines import exception_in
 from depalma.model.submission.reuse import SEALED
+from depalma.model.task_states import CUT_SHORT_STATES
 
 LEASE_EXPIRED = "its host heard no leader for longer than the task may go on without one"
 #: What the error code of a process says about its host. Before the upload, only lost output gives `bad_outputs`.
@@ -72,7 +73,8 @@ def of_exit(attempt: LocalAttempt, report: Report, *, worker_stops: bool) -> Rep
         report = msgspec.structs.replace(
             report, outcome=attempt.forced_outcome, error=error, exception=None, error_code=code
         )
-        if report.outcome in ("failed", "pruned"):  # The result of such a call would be taken for its exception.
+        # The result of such a call would be taken for its exception.
+        if report.outcome == "failed" or report.outcome in CUT_SHORT_STATES:
             report = msgspec.structs.replace(report, result=None)
     elif report.error_code == STUCK:
         report = msgspec.structs.replace(report, error_code="")

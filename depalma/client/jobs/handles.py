@@ -21,6 +21,7 @@ from depalma.client.results.task_outcome import error_of, value_of
 from depalma.client.submission.specs import PreparedJob
 from depalma.model import FINAL_STATES, JobView
 from depalma.model.protocols.results import TaskResult
+from depalma.model.task_states import CUT_SHORT_STATES
 from depalma.shipping.pickling import FutureArgument, Nested
 
 T = TypeVar("T")
@@ -144,7 +145,7 @@ class JobHandle(TaskSequence[TaskFuture[R]], Caller, Generic[R]):
             if result.state != "succeeded" and not return_errors:
                 result = self._run(self._first_failure_in_gang(results, result))
             handle = TaskHandle(self, result)
-            if result.state == "pruned" or (return_errors and result.state != "succeeded"):
+            if result.state in CUT_SHORT_STATES or (return_errors and result.state != "succeeded"):
                 yield handle.error
             else:
                 yield handle.result()

@@ -32,6 +32,7 @@ from depalma.model.data.storage import JobsRemoved
 from depalma.model.output.progress import JobCurves, Sweep, TaskProgress
 from depalma.model.protocols.results import TaskResult
 from depalma.model.submission.job_names import is_job_name
+from depalma.model.task_states import FAILURE_STATES
 
 if TYPE_CHECKING:
     from depalma.client.core import ClientCore
@@ -477,7 +478,7 @@ class JobHandleMethods:
         That failure is recorded before the other members are told to end, so it has arrived before their results.
         """
         latest = (results.by_index[each.task] for each in results.order.copy())
-        failures = [each for each in latest if each.state in ("failed", "timed_out", "lost")]
+        failures = [each for each in latest if each.state in FAILURE_STATES]
         if not failures or failures[0].task == result.task:
             return result
         view = yield from self._latest_view()

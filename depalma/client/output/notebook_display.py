@@ -15,6 +15,7 @@ from depalma.client.process.background import start_thread
 from depalma.errors import DepalmaError, NoLeader
 from depalma.model import HostView, JobView, MasterView, TaskCounts, TaskView
 from depalma.model.output.progress import PROGRESS
+from depalma.model.task_states import counts_of
 from depalma.model.text.amounts import percent_done
 
 if TYPE_CHECKING:
@@ -132,9 +133,8 @@ def ended(counts: TaskCounts) -> int:
 
 def counts_text(counts: TaskCounts) -> str:
     """Returns a text like `7 of 10 tasks, 1 failed`."""
-    bad = (
-        f", {count:,} {word}" for word in ("failed", "lost", "cancelled", "pruned") if (count := getattr(counts, word))
-    )
+    words = counts_of("failure", "withdrawn", "cut_short")
+    bad = (f", {count:,} {word}" for word in words if (count := getattr(counts, word)))
     return f"{ended(counts):,} of {counts.total:,} tasks{''.join(bad)}"
 
 

@@ -17,6 +17,7 @@ from depalma.errors import (
     TaskPruned,
 )
 from depalma.model.protocols.results import TaskResult
+from depalma.model.task_states import CUT_SHORT_STATES, STATES, states_of
 from depalma.shipping import results
 from depalma.shipping.exception_parts import add_note, message_of, name_of, set_field
 from depalma.shipping.results import Data
@@ -73,11 +74,11 @@ def error_of(job: int, result: TaskResult, data: Data | None) -> DepalmaError:
     if result.attempt > 1:
         where += f", attempt {result.attempt}"
     message = result.error.strip()
-    if result.state == "cancelled":
+    if result.state in states_of("withdrawn"):
         why = f": it {message}" if result.has_lacked_result else ""
-        return JobCancelled(f"{where} was cancelled{why}")
-    if result.state == "pruned":
-        return TaskPruned(f"{where} was pruned, so it has no result ({message})")
+        return JobCancelled(f"{where} {STATES[result.state].verb}{why}")
+    if result.state in CUT_SHORT_STATES:
+        return TaskPruned(f"{where} {STATES[result.state].verb}, so it has no result ({message})")
     if result.state == "lost":
         return JobLost(f"{where} was lost: {message or 'its host was lost and it may not run twice'}")
     if result.state == "timed_out":

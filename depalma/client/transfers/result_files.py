@@ -32,7 +32,7 @@ from depalma.model import Payload
 from depalma.model.data.task_parts import Part, parts_of, place_of, slurm_index, task_directories
 from depalma.model.data.working_directory import FILES_REMOVED
 from depalma.model.submission.arrays import MAX_LISTED_INDICES
-from depalma.model.task_states import FINAL_STATES
+from depalma.model.task_states import DONE_STATES, FINAL_STATES, OWN_ENDS, counts_of
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson, TaskViewJson
@@ -70,7 +70,7 @@ def fetch(
             target.rmdir()
         yield from job_reports.check_reader(view["job"])
         raise Rejected(f"task {task} has no output files ({view['state']})", code="no_outputs")
-    if stands_for_job and view["state"] not in ("succeeded", "pruned"):
+    if stands_for_job and view["state"] not in DONE_STATES:
         check_whole(job or (yield from job_routes.job(view["job"])), target)
     return target
 
@@ -87,7 +87,7 @@ def check_whole(job: JobViewJson, directory: Path) -> None:
 def _holes_in(job: JobViewJson) -> str:
     """Says how many tasks have not succeeded; empty if there are none. Pruned ones were meant to give no result."""
     tasks = job["tasks"]
-    holes = tasks["total"] - tasks["succeeded"] - tasks["pruned"]
+    holes = tasks["total"] - sum(tasks[count] for count in counts_of("success", "cut_short"))
     if not holes:
         return ""
     if tasks["total"] == 1:
@@ -316,6 +316,6 @@ def _has_left_files(task: TaskViewJson, number: int, asked_for: int | None) -> A
         return True
     has_ended = any(each["number"] == number and each["finished_at"] for each in task["attempts"])
     # Only the host knows the files of an attempt that has ended without a report, or whose task waits for a retry.
-    if not has_ended or (task["state"] in ("succeeded", "failed") and asked_for is None):
+    if not has_ended or (task["state"] in OWN_ENDS and asked_for is None):
         return False
     return (yield from host_files.loss_of(task["id"], number)) is not Loss.ALL

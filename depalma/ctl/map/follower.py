@@ -25,7 +25,7 @@ from depalma.ctl.spec.post_job import post_tasks
 from depalma.ctl.task_contents import with_contents
 from depalma.errors import Rejected
 from depalma.model.protocols.results import RETRIED, FrameReader, ResultsRequest, TaskResult
-from depalma.model.task_states import FINAL_STATES
+from depalma.model.task_states import FINAL_STATES, STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson, TaskViewJson
@@ -106,7 +106,7 @@ class Follower:
                 self.session.run(job_control.cancel([self.job]))
             return
         for result in results:
-            if result.state in ("cancelled", "pruned"):
+            if STATES[result.state].kind in ("withdrawn", "cut_short"):
                 continue
             code = 0 if result.state == "succeeded" else as_exit_code(result.exit_code, result.signal)
             self._failed += bool(code)

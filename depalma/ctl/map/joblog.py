@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, BinaryIO
 import click
 
 from depalma.common.files import whole_files
+from depalma.model.task_states import CUT_SHORT_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import TaskViewJson
@@ -105,7 +106,7 @@ def line(number: int, task: TaskViewJson, command: str, printed_bytes: int) -> b
     ended_at = task["finished_at"] or 0.0
     started_at = task["started_at"] or ended_at
     code, signal = task["exit_code"] or 0, task["signal"] or 0
-    if task["state"] == "pruned":  # `--resume-failed` must not run it again.
+    if task["state"] in CUT_SHORT_STATES:  # `--resume-failed` must not run it again.
         code, signal = 0, 0
     elif task["state"] == "timed_out" or (task["state"] != "succeeded" and not code and not signal):
         code = -1

@@ -39,7 +39,7 @@ from depalma.ctl.waiting import WaitingNotice
 from depalma.errors import DepalmaError, NoLeader, Rejected
 from depalma.model.api.views import ExecGranted
 from depalma.model.attempts.ports import NOTEBOOK_PORT
-from depalma.model.task_states import FINAL_STATES
+from depalma.model.task_states import FAILURE_STATES, FINAL_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import AskedJson, JobViewJson
@@ -82,7 +82,8 @@ class NotebookConnection:
                 click.echo(f"  {clean(line)}", err=True)
         else:
             self._tell_how_to_reopen(view)
-        return int(view["state"] in ("failed", "lost"))
+        # A notebook that has been open until its time limit is no error.
+        return int(view["state"] in FAILURE_STATES and view["state"] != "timed_out")
 
     def look_once_more(self) -> None:
         """Fetches the saved files once more after Ctrl-C, which often follows a save at once, or has ended the job."""

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeGuard
 import click
 
 from depalma.ctl.render.text_format import duration
+from depalma.model.task_states import FAILURE_COUNTS
 from depalma.model.text.amounts import percent_done
 
 if TYPE_CHECKING:
@@ -28,7 +29,12 @@ def is_job(view: JobOrTask | AttemptViewJson) -> TypeGuard[JobViewJson]:
 def tasks_over(view: JobViewJson) -> int:
     """Returns how many tasks of a job have ended."""
     tasks = view["tasks"]
-    return tasks["succeeded"] + tasks["failed"] + tasks["cancelled"] + tasks["lost"] + tasks["pruned"]
+    return tasks["total"] - tasks["queued"] - tasks["running"]
+
+
+def tasks_failed(view: JobViewJson) -> int:
+    """Returns how many tasks of a job have ended in a failure of any sort."""
+    return sum(view["tasks"][count] for count in FAILURE_COUNTS)
 
 
 class Estimate(NamedTuple):

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from depalma.client.routes import job_reports
 from depalma.client.routes import jobs as job_routes
+from depalma.ctl.render.eta import tasks_failed
 from depalma.ctl.render.text_format import clean, count, listed
 from depalma.ctl.session import CliSession
 from depalma.model.output.advice import retry_with_higher_limit
@@ -44,7 +45,7 @@ def failure_report(session: CliSession, job: JobViewJson) -> list[str]:
     first_failure = job["failure"]
     if not first_failure:
         return []
-    untold = job["tasks"]["failed"] + job["tasks"]["lost"]
+    untold = tasks_failed(job)
     groups = (_failure_groups(session, job) or []) if untold > 1 else []
     lines: list[str] = []
     for group in groups[:_KINDS_TOLD]:

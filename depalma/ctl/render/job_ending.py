@@ -8,6 +8,7 @@ from depalma.client.routes import jobs as job_routes
 from depalma.ctl import failures
 from depalma.ctl.render.text_format import clean, duration
 from depalma.ctl.session import CliSession
+from depalma.model.task_states import UNDONE_STATES, counts_of
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson
@@ -24,7 +25,7 @@ def exit_code(session: CliSession, view: JobViewJson) -> int:
     code = view["exit_code"]
     if code:
         return as_exit_code(code, None)
-    for state in ("failed", "timed_out", "lost", "cancelled"):
+    for state in UNDONE_STATES:
         tasks = session.run(job_routes.task_page(view["id"], {"state": state, "limit": 1}))["tasks"]
         if tasks:
             return as_exit_code(tasks[0]["exit_code"], tasks[0]["signal"])
@@ -49,7 +50,8 @@ def ending(view: JobViewJson, *, with_reason: bool = True) -> str:
     """Returns one line that says how a job ended."""
     tasks = view["tasks"]
     took = duration((view["finished_at"] or 0) - view["submitted_at"]) if view["finished_at"] else ""
-    parts = [f"{tasks[end]} {end}" for end in ("succeeded", "pruned", "failed", "cancelled", "lost") if tasks[end]]
+    ends = counts_of("success", "cut_short", "failure", "withdrawn")
+    parts = [f"{tasks[end]} {end}" for end in ends if tasks[end]]
     reason = f": {cause(view)}" if with_reason and view["reason"] else ""
     counted = f" ({', '.join(parts)} of {tasks['total']})" if tasks["total"] > 1 else ""
     reused = f", {tasks['reused']} reused" if tasks["total"] > 1 else ", reused"

@@ -6,30 +6,27 @@ import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from depalma.ctl.render.eta import is_job, progress_bar, tasks_over
+from depalma.ctl.render.eta import is_job, progress_bar, tasks_failed, tasks_over
 from depalma.ctl.render.job_ending import cause
 from depalma.ctl.render.output import Column, is_read_at_terminal, show_rows
 from depalma.ctl.render.text_format import ago, clean, duration, listed
 from depalma.ctl.session import CliSession
-from depalma.model.task_states import FINAL_STATES
+from depalma.model.task_states import FINAL_STATES, counts_of
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import AttemptViewJson, JobViewJson
     from depalma.ctl.render.eta import JobOrTask
 
 
-STATES = (
-    "held", "blocked", "queued", "assigned", "running", "suspended",
-    "succeeded", "failed", "cancelled", "timed_out", "lost", "pruned",
-)  # fmt: skip
+#: The counts that `progress` names.
+_REMARKABLE = counts_of("failure", "cut_short")
 
 
 def progress(job: JobViewJson) -> str:
     """Returns `12/100`, with what has failed or was pruned: `12/100 (3 failed)`."""
     tasks = job["tasks"]
-    done = tasks["total"] - tasks["queued"] - tasks["running"]
-    bad = [f"{tasks[state]} {state}" for state in ("failed", "lost", "pruned") if tasks[state]]
-    return f"{done}/{tasks['total']}" + (f" ({', '.join(bad)})" if bad and tasks["total"] > 1 else "")
+    bad = [f"{tasks[state]} {state}" for state in _REMARKABLE if tasks[state]]
+    return f"{tasks_over(job)}/{tasks['total']}" + (f" ({', '.join(bad)})" if bad and tasks["total"] > 1 else "")
 
 
 def running_time(view: JobOrTask | AttemptViewJson, now: float | None = None) -> str:
@@ -55,7 +52,7 @@ def _status(job: JobViewJson) -> str:
     """Returns the column STATUS: a progress bar if the job has one, else why it waits or how it ended."""
     if job["state"] in FINAL_STATES or job["never_starts"]:
         return remark(job)
-    failed = job["tasks"]["failed"] + job["tasks"]["lost"]
+    failed = tasks_failed(job)
     return (progress_bar(job) or remark(job)) + (f", {failed} failed" if failed else "")
 
 

@@ -18,6 +18,7 @@ import click
 
 from depalma.ctl.render.text_format import clean, cut_apart
 from depalma.ctl.session import CliSession
+from depalma.model.task_states import STATES
 
 Row = Mapping[str, Any]
 #: A row as JSON, mostly of a type in client/routes/json_types.py.
@@ -27,12 +28,11 @@ R = TypeVar("R", bound=Mapping[str, object], contravariant=True)
 #: Colours of states on a terminal; everything else is the terminal's own colour.
 STATE_STYLES = {
     "ok": "green", "warn": "yellow", "fail": "red",
-    "succeeded": "green", "up": "green", "leader": "green", "running": "cyan", "assigned": "cyan",
-    "failed": "red", "timed_out": "red", "lost": "red", "kicked": "red", "unreachable": "red", "down": "red",
+    "up": "green", "leader": "green", "candidate": "yellow",
+    "lost": "red", "kicked": "red", "unreachable": "red", "down": "red",
     "suspect": "yellow", "lagging": "yellow", "draining": "yellow", "drained": "yellow", "owner": "yellow",
-    "cancelled": "yellow", "pruned": "yellow", "candidate": "yellow",
     "free": "green", "shared": "cyan", "taken": "cyan",
-    "queued": "blue", "held": "magenta", "blocked": "magenta", "suspended": "magenta",
+    **{state: row.colour for state, row in STATES.items()},
 }  # fmt: skip
 
 

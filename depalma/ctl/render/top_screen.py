@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from depalma.model.task_states import FINAL_STATES
+from depalma.model.task_states import ACTIVE_STATES, FINAL_STATES, WAITING_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson
@@ -13,7 +13,6 @@ if TYPE_CHECKING:
 
 _FAR = 10**9
 _MOVES = {"up": -1, "k": -1, "down": 1, "j": 1, "page-up": -10, "page-down": 10, "home": -_FAR, "end": _FAR}
-_STATE_ORDER = ("running", "assigned", "suspended", "queued", "held", "blocked")
 
 
 class Screen(NamedTuple):
@@ -49,7 +48,7 @@ class Reaction(NamedTuple):
 
 def in_order(jobs: Sequence[JobViewJson]) -> list[JobViewJson]:
     """Returns running jobs first, then waiting ones, then those that have ended; each newest first."""
-    places = {state: place for place, state in enumerate(_STATE_ORDER)}
+    places = {state: place for place, state in enumerate(ACTIVE_STATES + WAITING_STATES)}
     return sorted(jobs, key=lambda job: (places.get(job["state"], len(places)), -job["id"]))
 
 

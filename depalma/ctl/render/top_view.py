@@ -17,7 +17,7 @@ from rich.console import Group, RenderableType
 from rich.text import Text
 
 from depalma.ctl.commands.watching.events import event_text
-from depalma.ctl.render.eta import estimate, filled_part, tasks_over
+from depalma.ctl.render.eta import estimate, filled_part, tasks_failed, tasks_over
 from depalma.ctl.render.gpus import holders_text, states_text
 from depalma.ctl.render.job_details import reported_numbers
 from depalma.ctl.render.job_table import remark, running_time
@@ -25,7 +25,7 @@ from depalma.ctl.render.output import STATE_STYLES
 from depalma.ctl.render.text_format import clean, count, duration
 from depalma.ctl.render.text_format import slots as slots_text
 from depalma.ctl.render.top_screen import Screen, TaskOutput, in_order
-from depalma.model.task_states import FINAL_STATES
+from depalma.model.task_states import FAILURE_STATES, FINAL_STATES, counts_of
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import (
@@ -269,7 +269,8 @@ def _queue(overview: OverviewJson, width: int) -> Text:
     text.append("QUEUE", "bold cyan")
     running = tasks.get("running", 0) + tasks.get("assigned", 0)
     parts = [("queued", tasks.get("queued", 0), "blue"), ("running", running, "cyan")]
-    parts += [(state, tasks.get(state, 0), STATE_STYLES[state]) for state in ("held", "succeeded", "failed", "lost")]
+    others = ("held", *counts_of("success", "failure"))
+    parts += [(state, tasks.get(state, 0), STATE_STYLES[state]) for state in others]
     for state, number, style in parts:
         if number or state in ("queued", "running"):
             text.append(f"  {number:,} ", style if number else "")
@@ -380,7 +381,7 @@ def _job_line(picture: ClusterPicture, id_width: int, job: JobViewJson, width: i
     text.append(f"{fit(job['user'], 8)} {fit(job['name'], max(8, min(32, (width - 54) // 2)))} ")
     text.append(f"{running_time(job, picture.now):>6} ", "bright_black")
     tasks = job["tasks"]
-    failed = tasks["failed"] + tasks["lost"]
+    failed = tasks_failed(job)
     if tasks["total"] > 1:
         text.append(f"{tasks_over(job):,}/{tasks['total']:,} ")
     ahead = None if job["state"] in FINAL_STATES or job["never_starts"] else estimate(job, picture.now)
@@ -407,6 +408,6 @@ def _event_line(event: EventViewJson, width: int) -> Text:
 def _event_style(event: EventViewJson) -> str:
     """Returns an event's colour by words in its kind and state: red for a failure, yellow for what needs attention."""
     words = f"{event['kind']} {event['detail'].get('state', '')}"
-    if any(word in words for word in ("lost", "failed", "timed_out")):
+    if any(word in words for word in FAILURE_STATES):
         return "red"
     return "yellow" if any(word in words for word in ("suspect", "cancel", "lagging", "returned")) else "default"

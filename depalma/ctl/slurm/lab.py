@@ -13,12 +13,13 @@ from depalma.ctl.session import CliSession
 from depalma.ctl.slurm import notation
 from depalma.errors import Rejected
 from depalma.model.submission import slurm_arrays
+from depalma.model.task_states import UNFINISHED_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import HostViewJson, JobViewJson, SlurmSettingsJson, TaskViewJson
 
-#: The partition of all hosts, and of jobs that name none.
-UNFINISHED = "held,blocked,queued,assigned,running,suspended"
+#: The filter for the jobs that have not ended.
+UNFINISHED = ",".join(UNFINISHED_STATES)
 #: An id that has come round more often than this since its task was submitted is not found any more.
 _MOST_ROUNDS = 100
 

@@ -21,6 +21,7 @@ from depalma.ctl.slurm.notation import clock_text, size_text
 from depalma.model.submission import slurm_arrays, slurm_task_ids
 from depalma.model.submission.shell_lines import split_words
 from depalma.model.submission.slurm_scripts import DEFAULT_PARTITION, own_script, script_path
+from depalma.model.task_states import ACTIVE_STATES, FAILURE_STATES, FINAL_STATES, STATES, UNFINISHED_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobDirectoriesJson, JobUsageJson, JobViewJson, TaskViewJson
@@ -33,15 +34,6 @@ CODES = {
     "REQUEUED": "RQ", "RESIZING": "RS", "REVOKED": "RV",
 }  # fmt: skip
 ACTIVE = frozenset({"PENDING", "RUNNING", "SUSPENDED"})
-_STATES = {
-    "running": "RUNNING", "suspended": "SUSPENDED", "succeeded": "COMPLETED", "failed": "FAILED",
-    "cancelled": "CANCELLED", "timed_out": "TIMEOUT", "lost": "NODE_FAIL", "pruned": "COMPLETED",
-}  # fmt: skip
-_REASONS = {
-    "held": "JobHeldUser", "blocked": "Dependency", "queued": "Resources", "assigned": "Resources",
-    "failed": "NonZeroExitCode", "timed_out": "TimeLimit", "lost": "NodeDown",
-}  # fmt: skip
-_FAILURES = ("failed", "timed_out", "lost")
 #: Of a job with more tasks, the unfinished ones are asked for by state.
 _MANY_TASKS = 1000
 
@@ -94,7 +86,7 @@ class Job:
         if total == 1:
             yield Row(self, None, indices[0] if indices else None)
             return
-        states: Sequence[str | None] = UNFINISHED.split(",") if unfinished and total > _MANY_TASKS else [None]
+        states: Sequence[str | None] = UNFINISHED_STATES if unfinished and total > _MANY_TASKS else [None]
         tasks = {task["index"]: task for state in states for task in self.lab.tasks(self.id, state)}
         for index, task in sorted(tasks.items()):
             yield Row(self, task, indices[index] if index < len(indices) else index)
@@ -109,8 +101,8 @@ class Job:
             untagged = untagged if listed is None else listed
             # The first member runs the script. Only the failure of another one says more about the job.
             # A rank that is killed for a limit makes the script fail too, so the limit is the cause.
-            telling = min(members, key=lambda task: (task["state"] not in _FAILURES, not task["error_code"]))
-            is_over = _STATES.get(members[0]["state"], "PENDING") not in ACTIVE
+            telling = min(members, key=lambda task: (task["state"] not in FAILURE_STATES, not task["error_code"]))
+            is_over = members[0]["state"] in FINAL_STATES
             yield Row(self, telling if is_over else members[0], indices[number] if indices else untagged, members)
 
 
@@ -139,7 +131,7 @@ class Row:
         """The state by Slurm's long name."""
         if self.view["state"] == "failed" and self.task["error_code"] == "memory_limit":
             return "OUT_OF_MEMORY"
-        return _STATES.get((self.task if self.view["state"] == "failed" else self.view)["state"], "PENDING")
+        return STATES[(self.task if self.view["state"] == "failed" else self.view)["state"]].slurm_state
 
     @property
     def members(self) -> Sequence[TaskViewJson]:
@@ -160,7 +152,7 @@ class Row:
     @property
     def is_on_host(self) -> bool:
         """Whether the task may be running. An assigned task counts, as the masters hear of its start only later."""
-        return self.view["state"] in ("assigned", "running", "suspended")
+        return self.view["state"] in ACTIVE_STATES
 
     @property
     def elapsed_s(self) -> int:
@@ -172,7 +164,7 @@ class Row:
         """Slurm's word for why the row waits or has failed."""
         if self.state == "PENDING" and self.job.view["starts_at"] is not None:
             return "BeginTime"
-        return _REASONS.get(self.view["state"], "None")
+        return STATES[self.view["state"]].slurm_reason
 
     @property
     def ends_at(self) -> float | None:

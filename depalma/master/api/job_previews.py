@@ -23,6 +23,7 @@ from depalma.master.state.handlers.job_changes import was_cancelled
 from depalma.master.state.jobs import Job
 from depalma.master.state.queries.dependent_jobs import Dependent, after_cancelling, after_retrying
 from depalma.master.state.steps import Steps, batches
+from depalma.master.state.task_states import FAILURES, SUCCEEDED
 from depalma.model.api.previews import Preview
 from depalma.model.data.each_file import lacks_tasks
 from depalma.model.text.amounts import counted
@@ -93,8 +94,7 @@ def _has_begun(job: Job) -> bool:
 
 
 def _tasks_to_retry(job: Job) -> int:
-    tasks = job.counts()
-    return tasks.total - tasks.succeeded if was_cancelled(job) else tasks.failed + tasks.lost
+    return job.total - job.tally[SUCCEEDED] if was_cancelled(job) else sum(job.tally[code] for code in FAILURES)
 
 
 def groups_of(jobs: Sequence[Job]) -> Steps[list[list[Job]]]:

@@ -10,13 +10,13 @@ from collections.abc import Collection, Mapping
 from depalma.master.leader.change_notifier import Key
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.jobs import Job
+from depalma.model.task_states import COUNTS
 
 #: Counts are reused for this long, or for this many times the time it took to make them.
 _FRESH_S = 0.2
 _FRESH_FACTOR = 20.0
 #: Jobs counted before other work of the event loop gets a turn: 1 or 2 ms.
 _SLICE = 1_000
-_TASK_FIELDS = ("queued", "running", "succeeded", "failed", "cancelled", "lost", "pruned")
 
 
 class JobTotals:
@@ -77,7 +77,7 @@ class JobTotals:
                 _count(job, self._ended_jobs, self._ended_tasks)
             _count(job, jobs, tasks)
         self.jobs = dict(jobs)
-        self.tasks = {field: tasks[field] for field in _TASK_FIELDS}
+        self.tasks = {field: tasks[field] for field in COUNTS}
         end = time.monotonic()
         self._fresh_until = end + max(_FRESH_S, _FRESH_FACTOR * (took + end - began))
 
@@ -102,7 +102,7 @@ def _count(job: Job, jobs: Counter[str], tasks: Counter[str]) -> None:
     """Adds a job to the counts of jobs by state, and its tasks to those of tasks."""
     jobs[job.state()] += 1
     counts = job.counts()
-    for field in _TASK_FIELDS:
+    for field in COUNTS:
         number = getattr(counts, field)
         if number:
             tasks[field] += number

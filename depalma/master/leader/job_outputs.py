@@ -23,6 +23,7 @@ from depalma.model.data.path_claims import replaced_paths
 from depalma.model.data.task_parts import Part, is_array, parts_of, place_of, task_directories
 from depalma.model.protocols.agents import JobOutput
 from depalma.model.protocols.blobs import LeftBy
+from depalma.model.task_states import CUT_SHORT_STATES
 
 #: The outputs of so many tasks can be listed without a pause, and fit into one frame.
 MAX_SOURCE_TASKS = 10_000
@@ -65,7 +66,8 @@ def files_of(job: Job, task: int | None = None, *, everything: bool = True, name
     else:
         directory_of = _directories_of(job, names)
         for index in range(job.first, job.first + job.total):
-            if job.state_of(index) != "pruned":  # Whoever reads all trials would fail on one that is half done.
+            # Whoever reads all trials would fail on one that is half done.
+            if job.state_of(index) not in CUT_SHORT_STATES:
                 _add_task(files, job, index, directory_of(index), everything=everything)
     outputs = [stored for stored in files.stored if stored.part is Part.OUTPUTS]
     if outputs and not everything:  # If any task has named outputs, only outputs count, for all tasks.
@@ -105,7 +107,7 @@ async def left_on_host(blobs: BlobService, job: Job, task: int | None, host: str
     left = []
     for index in range(job.first, job.first + job.total) if task is None else filter(job.has, [task]):
         ended = job.done.find(index, job.state_of(index))
-        is_taken = ended is not None and not job.removed and (is_alone or ended.state != "pruned")
+        is_taken = ended is not None and not job.removed and (is_alone or ended.state not in CUT_SHORT_STATES)
         if is_taken and ended and ended.host == host and ended.directory and ended.directory.files:
             left.append(LeftBy((job.id, index, ended.attempt), "." if is_alone else directory_of(index)))
     return left

@@ -19,9 +19,9 @@ from depalma.master.state.queries.views import command_of, task_cause
 from depalma.model.api.views import EventView, JobView, TaskFailure, TaskView
 from depalma.model.output.tail import OutputTail, unpack
 from depalma.model.submission.task_parameters import named_argument
+from depalma.model.task_states import FAILURE_STATES
 from depalma.upgrades.commands import with_columns_in
 
-_BAD_STATES = frozenset({"failed", "timed_out", "lost"})
 _STDERR_LINES = 10
 _TEXT_BYTES = 2000
 #: How long one answer waits for blobs that other masters have; then it goes without.
@@ -48,9 +48,9 @@ def _failed_task(state: ClusterState, view: JobView | TaskView | EventView) -> t
         job = state.jobs.get(view.id)
         return (job, job.first_bad) if job is not None and job.first_bad >= 0 else None
     if isinstance(view, TaskView):
-        job = state.jobs.get(view.job) if view.state in _BAD_STATES else None
+        job = state.jobs.get(view.job) if view.state in FAILURE_STATES else None
         return None if job is None else (job, view.index)
-    if view.kind != "task.lost" and view.detail.get("state") not in _BAD_STATES:
+    if view.kind != "task.lost" and view.detail.get("state") not in FAILURE_STATES:
         return None
     job = state.jobs.get(view.job or 0)
     if job is None:
@@ -78,7 +78,7 @@ class FailureReader:
         None if it has not failed.
         """
         record, spec = job.outcome(index), job.spec
-        if record is None or record.state not in _BAD_STATES:
+        if record is None or record.state not in FAILURE_STATES:
             return None
         data = await self.argument(job, index, _TEXT_BYTES) if spec.kind == "command" else None
         argument = None if data is None else data.decode(errors="backslashreplace")

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from depalma.master.state.event_log import Detail, EventRecord
 from depalma.master.state.jobs import Job
 from depalma.model.submission.mail import MAIL_WEBHOOK, types_of
+from depalma.model.task_states import DONE_STATES
 
 if TYPE_CHECKING:
     from depalma.master.state.cluster_state import ClusterState
@@ -62,7 +63,7 @@ def _wants_end(types: frozenset[str], job: Job, word: str) -> bool:
     """Returns whether the mail types that a job has asked for call for a mail about an end in the state `word`."""
     return (
         "end" in types
-        or ("fail" in types and word not in ("succeeded", "pruned"))
+        or ("fail" in types and word not in DONE_STATES)
         or ("time_limit" in types and word == "timed_out")
         or ("invalid_depend" in types and job.cancelled_for is not None)
     )

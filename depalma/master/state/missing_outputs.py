@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from depalma.master.state.task_states import PRUNED, SUCCEEDED
+from depalma.master.state.task_states import DONE_CODES, SUCCEEDED
 from depalma.model import AttemptRef
 
 if TYPE_CHECKING:
@@ -31,8 +31,7 @@ def fail_if_without_outputs(state: ClusterState, job: Job) -> AttemptRef | None:
     """Fails one task of a job that is about to succeed without any named output, and returns its attempt."""
     if job.done.has_outputs or not names_outputs(job) or job.open or job.cancelled or job.is_final:
         return None
-    succeeded = job.tally[SUCCEEDED]
-    if not succeeded or succeeded + job.tally[PRUNED] < job.total:
+    if not job.tally[SUCCEEDED] or sum(job.tally[code] for code in DONE_CODES) < job.total:
         return None
     if state.replays_before(8):  # Old rule: such a job succeeds.
         return None

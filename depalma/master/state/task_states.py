@@ -8,7 +8,15 @@ from __future__ import annotations
 
 from typing import Final
 
-from depalma.model import TaskState
+from depalma.model.task_states import (
+    CUT_SHORT_STATES,
+    DONE_STATES,
+    FAILURE_STATES,
+    FINAL_STATES,
+    STATES,
+    UNDONE_STATES,
+    TaskState,
+)
 
 QUEUED: Final = 0  #: zero, so that a fresh bytearray is a job of queued tasks
 ASSIGNED: Final = 1
@@ -19,7 +27,7 @@ CANCELLED: Final = 5
 TIMED_OUT: Final = 6
 LOST: Final = 7
 BLOCKED: Final = 8  #: waits for a task of another job; of a whole job that waits, tasks are QUEUED (see Job.unmet)
-PRUNED: Final = 9  #: stopped as a trial that is not worth its time: it has no result, and has not failed
+PRUNED: Final = 9
 
 #: The word of each byte.
 WORDS: Final[tuple[TaskState, ...]] = (
@@ -34,16 +42,21 @@ WORDS: Final[tuple[TaskState, ...]] = (
     "blocked",
     "pruned",
 )
-WAITING_WORDS: Final = ("held", "blocked", "queued")
+_CODES: Final[dict[str, int]] = {word: code for code, word in enumerate(WORDS)}
 #: Turns the bytes of blocked tasks into those of queued ones.
 UNBLOCKED: Final = bytes(QUEUED if code == BLOCKED else code for code in range(256))
-FINAL_CODES: Final = (SUCCEEDED, FAILED, CANCELLED, TIMED_OUT, LOST, PRUNED)  #: bytes of final states
-#: Final states of tasks that may be queued again by hand.
-FAILURES: Final = (FAILED, TIMED_OUT, LOST)
+#: The bytes of the sets of states in `model/task_states.py`, which says what they mean.
+FINAL_CODES: Final = tuple(code for code, word in enumerate(WORDS) if word in FINAL_STATES)
+FAILURES: Final = tuple(_CODES[word] for word in FAILURE_STATES)
+DONE_CODES: Final = tuple(_CODES[word] for word in DONE_STATES)
+UNDONE_CODES: Final = tuple(_CODES[word] for word in UNDONE_STATES)
+CUT_SHORT_CODES: Final = tuple(_CODES[word] for word in CUT_SHORT_STATES)
+#: The field of `TaskCounts` for the byte of each final state.
+COUNTED_AS: Final = {code: count for code in FINAL_CODES if (count := STATES[WORDS[code]].counted_as)}
 #: Turns the bytes of everything that has not ended into those of queued tasks.
 UNENDED: Final = bytes(code if code in FINAL_CODES else QUEUED for code in range(256))
 #: Bytes that a final state may follow from an agent's report.
-OUTCOMES: Final[dict[str, int]] = {WORDS[code]: code for code in (SUCCEEDED, FAILED, CANCELLED, TIMED_OUT, PRUNED)}
+OUTCOMES: Final[dict[str, int]] = {WORDS[code]: code for code in FINAL_CODES if code != LOST}
 
 _AGAIN = "FinishTasks: returned, moved, or failed with retries left; HostLost or HostUp of a new incarnation"
 _LOST = "HostLost, HostUp of a new incarnation or FinishTasks: moved, and the task may not run again"
@@ -64,6 +77,7 @@ _RECOMPUTED = "its result was lost (RecomputeResult, FinishTasks)"
 _WAITS_AGAIN = "RetryJobs of a cancelled job that waits for another one"
 _PRUNED = "any end but a success, after ReachRungs or PruneTasks has marked it"
 _PRUNED_WAITING = "the task of equal index whose success it waited for was pruned"
+_AS_UNSUSPENDED = "the same causes as for a task that is not suspended"
 _SUSPENDED = "SuspendJobs"
 _RESUMED = "ResumeJobs"
 
@@ -131,7 +145,7 @@ TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
     ("suspended", "succeeded"): "FinishTasks",
     ("suspended", "failed"): _NO_RETRY,
     ("suspended", "timed_out"): _NO_RETRY,
-    ("suspended", "cancelled"): "as from what it is besides being suspended",
+    ("suspended", "cancelled"): _AS_UNSUSPENDED,
     ("suspended", "lost"): _LOST,
     ("failed", "suspended"): _RETRIED_SUSPENDED,
     ("timed_out", "suspended"): _RETRIED_SUSPENDED,
@@ -140,7 +154,7 @@ TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
     ("running", "pruned"): _PRUNED,
     ("blocked", "pruned"): _PRUNED_WAITING,
     ("held", "pruned"): _PRUNED_WAITING,
-    ("suspended", "pruned"): "as from what it is besides being suspended",
+    ("suspended", "pruned"): _AS_UNSUSPENDED,
     ("cancelled", "pruned"): f"{_BROUGHT_BACK}, if {_PRUNED_WAITING}",
 }
 

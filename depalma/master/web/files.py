@@ -18,10 +18,9 @@ from depalma.master.api.problems import Problem, shown
 from depalma.master.api.route import Mode, Permission, Route
 from depalma.model.jobs import OPTIONS
 from depalma.model.options import GROUPS
+from depalma.model.task_states import STATES
 
 STATIC = Path(__file__).with_name("static")
-#: The one module that is no file.
-OPTION_TABLE = STATIC / "option-table.js"
 _NAME = re.compile(r"(?:\w[\w.-]*/)*\w[\w.-]*", re.ASCII)
 _MAX_DEPTH = 20
 _TYPES = {
@@ -80,8 +79,8 @@ async def page(api: Api, request: web.Request) -> web.StreamResponse:
 
 def _read(path: Path) -> _File | None:
     """Returns a static file from a cache that follows its modification time; None if it cannot be read."""
-    if path == OPTION_TABLE:
-        return _option_table()
+    if path in GENERATED:
+        return GENERATED[path]()
     try:
         changed_ns = path.stat().st_mtime_ns
         if path not in _files or _files[path].changed_ns != changed_ns:
@@ -99,7 +98,22 @@ def _option_table() -> _File:
          "placeholder": one.form, "unset": one.default, "changeable": one.changeable}
         for group in GROUPS for one in OPTIONS.values() if one.group == group and one.form is not None
     ]  # fmt: skip
-    return _packed(0, f"export default {json.dumps(rows)};\n".encode())
+    return _module(rows)
+
+
+@cache
+def _state_table() -> _File:
+    """Returns a generated JavaScript module with the table of the states of tasks and jobs."""
+    return _module({state: row._asdict() for state, row in STATES.items()})
+
+
+#: The modules that are no files.
+GENERATED = {STATIC / "option-table.js": _option_table, STATIC / "state-table.js": _state_table}
+
+
+def _module(value: object) -> _File:
+    """Returns a JavaScript module whose default export is this value."""
+    return _packed(0, f"export default {json.dumps(value)};\n".encode())
 
 
 def _packed(changed_ns: int, data: bytes) -> _File:

@@ -12,10 +12,20 @@ from typing import Literal
 
 from msgspec import Struct
 
+from depalma.model.task_states import DONE_STATES, STATES
 from depalma.model.text.names import normalised
 
 GroupBy = Literal["user", "tag", "host", "day"]
 GROUPS: tuple[str, ...] = ("user", "tag", "host", "day")
+#: The fields by which accounting counts tasks. The archive stores them in this order.
+ENDS = ("succeeded", "failed", "timed_out", "cancelled", "lost")
+
+
+def accounted_as(state: str) -> str:
+    """Returns which of `ENDS` counts the tasks in a final state. One that was cut short counts as a success."""
+    if state in DONE_STATES:
+        return "succeeded"
+    return state if state in ENDS else str(STATES[state].counted_as)
 
 
 class HostUse(Struct, frozen=True, array_like=True, gc=False):
@@ -138,7 +148,7 @@ def _add_hosts(sums: dict[str, GroupUse], row: JobUse) -> None:
     for use in row.hosts:
         group = sums.setdefault(use.host, GroupUse(key=use.host))
         group.jobs += 1
-        for name in ("succeeded", "failed", "timed_out", "cancelled", "lost"):
+        for name in ENDS:
             number = getattr(use, name)
             group.tasks += number
             setattr(group, name, getattr(group, name) + number)

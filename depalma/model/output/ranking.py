@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from msgspec import Struct
 
 from depalma.model.output.progress import TaskProgress
+from depalma.model.task_states import CUT_SHORT_STATES, UNDONE_STATES
 
 #: Most rows of one answer.
 MAX_RANKED_ROWS = 10_000
@@ -18,7 +19,6 @@ RANKING_WAIT_S = 15.0
 #: This name sorts by the index of a task instead of a reported value.
 BY_INDEX = "index"
 
-_BAD_ENDS = frozenset({"failed", "timed_out", "cancelled", "lost"})
 #: A task with a caveat of a higher tier comes later, whatever its value.
 _TIERS = {"": 0, "unfinished": 0, "pruned": 1, "failed": 2, "nan": 3, "missing": 4}
 
@@ -56,9 +56,9 @@ def caveat_of(state: str, values: Mapping[str, float | None], name: str) -> str:
         return "nan"
     if state == "succeeded":
         return ""
-    if state == "pruned":
-        return state
-    return "failed" if state in _BAD_ENDS else "unfinished"
+    if state in CUT_SHORT_STATES:
+        return "pruned"
+    return "failed" if state in UNDONE_STATES else "unfinished"
 
 
 def standing(

@@ -9,9 +9,12 @@ import pytest
 
 from depalma import model
 from depalma.master.state import commands
+from depalma.master.state.task_states import WORDS
 from depalma.model import FINAL_STATES, JobSpec, JobView, MasterAddress, Payload, Report, TaskCounts, TaskState
+from depalma.model.api.accounting import ENDS, accounted_as
 from depalma.model.data.checkpoints import Checkpoint
 from depalma.model.machines.gpus import Card
+from depalma.model.task_states import COUNTS, STATES, states_of
 
 
 def test_an_unknown_field_is_refused_by_name():
@@ -41,6 +44,25 @@ def test_states_are_those_of_the_contract():
         "succeeded", "failed", "cancelled", "timed_out", "lost", "pruned",
     )  # fmt: skip
     assert set(words[-6:]) == FINAL_STATES
+
+
+def test_each_state_has_its_row_and_its_byte():
+    assert set(STATES) == set(get_args(TaskState)) == {*WORDS, "held", "suspended"}
+    assert states_of("success") == ("succeeded",)
+
+
+@pytest.mark.parametrize("state", sorted(FINAL_STATES))
+def test_a_final_state_is_counted_with_its_like(state):
+    """Otherwise the counts of a job, its accounting or its record in the archive would lack some of its tasks."""
+    row = STATES[state]
+
+    assert row.verb
+    assert row.kind == STATES[row.counted_as].kind
+    assert accounted_as(state) in ENDS
+
+
+def test_the_counts_of_a_job_are_those_of_the_table():
+    assert TaskCounts.__struct_fields__ == ("total", *COUNTS, "reused")
 
 
 def test_views_have_the_promised_fields():

@@ -20,11 +20,12 @@ import pytest
 from depalma.client.functions import pack_call
 from depalma.master.api.client_hello import is_of_browser
 from depalma.master.api.views.code import file_change
-from depalma.master.web.files import OPTION_TABLE, STATIC
+from depalma.master.web.files import GENERATED, STATIC
 from depalma.master.web.pacing import BUDGET, LEAST_BUDGET, TICK_S, budget_at, is_due, pauses_s, stretched_s
 from depalma.master.web.patches import apply, difference
 from depalma.model.api.call_text import MAX_CHARACTERS, call_text
 from depalma.model.output import lines as output_lines
+from depalma.model.task_states import STATES
 
 
 def value_of(rng: Random, depth: int) -> Any:
@@ -86,8 +87,15 @@ def test_only_slow_views_wait_for_the_beat() -> None:
 
 def test_the_page_names_all_modules_that_it_needs_to_start() -> None:
     named = {STATIC / name for name in re.findall(r'/ui/static/(\S+\.js)"', (STATIC / "index.html").read_text())}
-    for file in named - {OPTION_TABLE}:
+    for file in named - GENERATED.keys():
         assert {(file.parent / name).resolve() for name in re.findall(r'from ?"(\.\S+?)"', file.read_text())} <= named
+
+
+def test_the_page_has_the_icon_and_the_tone_of_each_state() -> None:
+    icons, styles = (STATIC / "parts/icon.js").read_text(), (STATIC / "style.css").read_text()
+    for row in STATES.values():
+        assert f"\n  {row.icon}: " in icons
+        assert re.search(rf"\.{row.tone}\b", styles)
 
 
 def test_windows_in_either_direction_give_all_output_once_and_split_no_character() -> None:

@@ -20,6 +20,7 @@ from depalma.ctl.render.csv_output import OUTPUT_WITH_CSV, refuse_csv
 from depalma.ctl.render.output import Column, Row, is_read_at_terminal, show_rows
 from depalma.ctl.render.text_format import clean, duration, size
 from depalma.ctl.session import CliSession
+from depalma.model.task_states import OWN_ENDS
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobUsageJson, JobViewJson
@@ -106,7 +107,8 @@ def _show_advice(session: CliSession, name: str | None, user: str | None, runs: 
     """Prints for each job name what its last `runs` ended jobs have used, and which limits to ask for next time."""
 
     def ended(pattern: str | None) -> list[JobViewJson]:
-        filters = {"all": "1", "name": pattern, "user": user, "state": "succeeded,failed,timed_out", "limit": 1000}
+        states = ",".join((*OWN_ENDS, "timed_out"))  # Only these ends say what a job needs.
+        filters = {"all": "1", "name": pattern, "user": user, "state": states, "limit": 1000}
         return session.run(job_routes.job_page(filters))["jobs"]
 
     jobs = ended(name)

@@ -25,7 +25,7 @@ from depalma.ctl.session import CliSession
 from depalma.ctl.spec.job_options import checked_output
 from depalma.ctl.task_contents import with_contents
 from depalma.errors import Rejected
-from depalma.model.task_states import FINAL_STATES
+from depalma.model.task_states import CUT_SHORT_STATES, FINAL_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson, TaskViewJson
@@ -123,7 +123,7 @@ def result(
     bad = 0
     for task, contents in with_contents(session, ids.tasks(session, number, index), "result"):
         value = _entry(session, task, contents.get("result"))
-        bad += value["state"] != "succeeded" and (index is not None or value["state"] != "pruned")
+        bad += value["state"] != "succeeded" and (index is not None or value["state"] not in CUT_SHORT_STATES)
         if session.output in ("json", "yaml"):
             values.append(value)
         else:

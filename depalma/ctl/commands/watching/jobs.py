@@ -15,10 +15,11 @@ from depalma.client.routes import users as user_routes
 from depalma.ctl.command import command, refuse_other_options
 from depalma.ctl.commands.watching import search
 from depalma.ctl.option_values import PAST, Parsed, Whole
-from depalma.ctl.render.job_table import STATES, progress, show_job_rows
+from depalma.ctl.render.job_table import progress, show_job_rows
 from depalma.ctl.render.output import is_read_at_terminal, print_json
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
+from depalma.model.task_states import FAILURE_STATES, STATE_WORDS, WAITING_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson
@@ -30,15 +31,15 @@ _WATCH_PAUSE_S = 0.25
 _RECENT_S = 3600
 _WATCH_OPTIONS = ("--me", "--failed", "--state", "--since", "--until", "--all", "--user", "--name", "--tag", "--limit")
 #: What other tools call our states.
-_OTHER_STATES = {"pending": "queued,held,blocked", "completed": "succeeded", "timeout": "timed_out"}
+_OTHER_STATES = {"pending": ",".join(WAITING_STATES), "completed": "succeeded", "timeout": "timed_out"}
 
 
 def _states(text: str) -> str:
     """Returns states, separated by commas, as the API takes them. Errors: ValueError."""
     states = ",".join(_OTHER_STATES.get(word, word) for word in text.lower().split(","))
-    wrong = [word for word in states.split(",") if word not in STATES]
+    wrong = [word for word in states.split(",") if word not in STATE_WORDS]
     if wrong:
-        raise ValueError(f"{wrong[0]!r} is not a state; choose from: {', '.join(STATES)}")
+        raise ValueError(f"{wrong[0]!r} is not a state; choose from: {', '.join(STATE_WORDS)}")
     return states
 
 
@@ -77,7 +78,10 @@ def _states(text: str) -> str:
 @click.option("--failed", is_flag=True, help="List the jobs that failed, timed out or were lost.")
 @click.option("--waiting", is_flag=True, help="List the queue, in the order in which jobs get hosts.")
 @click.option(
-    "--state", type=Parsed("states", _states), metavar="STATE,…", help=f"List only these states: {', '.join(STATES)}."
+    "--state",
+    type=Parsed("states", _states),
+    metavar="STATE,…",
+    help=f"List only these states: {', '.join(STATE_WORDS)}.",
 )
 @click.option(
     "--since", type=PAST, metavar="TIME", help="Leave out jobs that ended before this time: yesterday, 2d, 03:00."
@@ -138,7 +142,7 @@ def _filters(session: CliSession, given: Mapping[str, Any]) -> dict[str, Any]:
     if given["failed"]:
         if given["state"]:
             raise click.UsageError("give either --failed or --state")
-        filters["state"] = "failed,timed_out,lost"
+        filters["state"] = ",".join(FAILURE_STATES)
     if given["me"]:
         if given["user"] is not None:
             raise click.UsageError("give either --me or --user")

@@ -33,13 +33,14 @@ from depalma.ctl.render.job_details import (
     storage_lines,
     use_lines,
 )
-from depalma.ctl.render.job_table import STATES, running_time
+from depalma.ctl.render.job_table import running_time
 from depalma.ctl.render.output import Column, is_read_at_terminal, plain_table, show_rows, show_value
 from depalma.ctl.render.projects import image_lines, project_lines
 from depalma.ctl.render.ranking import reported_columns, with_parameters
 from depalma.ctl.render.text_format import ago, clean, duration, listed, moment, outage_text, size
 from depalma.ctl.session import CliSession
 from depalma.model.machines.gpu_fractions import given
+from depalma.model.task_states import STATE_WORDS
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobDirectoriesJson, JobViewJson, RankedTaskJson, TaskViewJson
@@ -93,7 +94,9 @@ class _Targets(ids.TargetType):
         "depalmactl show last --report usage",
     ),
 )
-@click.option("--tasks", "state", metavar="STATE", type=click.Choice(STATES), help="List only the tasks in this state.")
+@click.option(
+    "--tasks", "state", metavar="STATE", type=click.Choice(STATE_WORDS), help="List only the tasks in this state."
+)
 @click.option(
     "--sort",
     metavar="[-]NAME",

@@ -29,6 +29,7 @@ from depalma.ctl.render.top_screen import Screen, TaskOutput, press, with_select
 from depalma.ctl.render.top_view import FRAME_LINES, ClusterPicture, render
 from depalma.ctl.session import CliSession
 from depalma.errors import DepalmaError, Rejected
+from depalma.model.task_states import ACTIVE_STATES, WAITING_STATES
 
 #: Three updates a second; a leader that does not answer within a second is not waited for.
 PERIOD_S = 1 / 3
@@ -84,11 +85,10 @@ def _fetch_picture(session: CliSession, consistency: str | None = None) -> Clust
     newest = session.run(job_routes.job_page(filters))
     jobs = {job["id"]: job for job in newest["jobs"]}
     # A job that runs or waits for days must not be pushed out by newer, short ones.
-    for states in ("running,assigned,suspended", "queued,held,blocked") if newest["more"] else ():
-        wanted = states.split(",")
+    for wanted in (ACTIVE_STATES, WAITING_STATES) if newest["more"] else ():
         listed = sum(job["state"] in wanted for job in jobs.values())
         if listed < min(_JOBS, sum(overview["jobs"].get(state, 0) for state in wanted)):
-            page = session.run(job_routes.job_page({"state": states, **filters}))
+            page = session.run(job_routes.job_page({"state": ",".join(wanted), **filters}))
             jobs |= {job["id"]: job for job in page["jobs"]}
     users = session.run(policy_routes.policy(consistency=consistency))["users"]
     has_gpus = any(host["gpus"] for host in overview["hosts"])

@@ -15,12 +15,12 @@ from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import clean, count, listed, moment, outage_text
 from depalma.ctl.session import CliSession
 from depalma.model.output.advice import advice_for
+from depalma.model.task_states import FAILURE_STATES, WAITING_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson, WhyWaitingJson
 
 
-_FAILED = ("failed", "timed_out", "lost")
 _QUEUE_ROWS = 50
 _IN_THE_WAY_ROWS = 5
 
@@ -66,7 +66,7 @@ def why(session: CliSession, /, target: ids.Target | None, verbose: bool, **what
         if is_prose and (verbose or found["reuses"] or not found["waiting"]):
             click.echo()
             _explain(session, job)
-        if is_prose and found["state"] in _FAILED:
+        if is_prose and found["state"] in FAILURE_STATES:
             _advise(session.run(job_routes.job(found["job"])))
 
 
@@ -87,7 +87,7 @@ def _why_task(session: CliSession, job: int, index: int) -> None:
     """Prints `why JOB.TASK`: why the task waits or how it stands, the masters' explanation, and advice on a failure."""
     if not session.structured:
         task = session.run(job_routes.task(f"{job}.{index}"))
-        if task["state"] in ("queued", "held", "blocked"):
+        if task["state"] in WAITING_STATES:
             click.echo(_verdict(session.run(job_routes.why_waiting(job))))
         else:
             where = f" on {task['host']}" if task["host"] else ""

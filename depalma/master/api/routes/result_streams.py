@@ -47,6 +47,7 @@ from depalma.model.protocols.results import (
     TaskResult,
     frame,
 )
+from depalma.model.task_states import states_of
 
 #: A client that does not read for this long is disconnected.
 STUCK_S = 60.0
@@ -283,7 +284,7 @@ class CompletionStream:
         if cause is None or job is None or not self._caller.may_read(job):
             return result
         done = job.outcome(cause.task)
-        if done is None or done.state in ("succeeded", "cancelled"):
+        if done is None or done.state in states_of("success", "withdrawn"):
             return result
         # The exception takes the place of the task's own result, which is what clients fetch.
         failure = replace(_task_result(job, cause.task, done), result=None, tail=None)

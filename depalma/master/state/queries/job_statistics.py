@@ -19,13 +19,16 @@ from operator import sub
 
 from depalma.master.state.completions import Columns, FinishedTask
 from depalma.master.state.jobs import Job
-from depalma.master.state.task_states import CANCELLED, FAILURES, PRUNED, SUCCEEDED, WORDS
+from depalma.master.state.task_states import FAILURES, SUCCEEDED, WORDS
 from depalma.model.api.cluster_views import PastTask
 from depalma.model.api.job_views import JobUsage, Measured, TaskMap, Timeline
+from depalma.model.task_states import FAILURE_STATES, states_of
 
 #: Rows of one slice: less than a millisecond.
 ROWS = 1_000
 _SMALL_RUN = 500
+#: The bytes of the ends that are neither successes nor failures.
+_STOPPED = tuple(code for code, word in enumerate(WORDS) if word in states_of("withdrawn", "cut_short"))
 _NO_SPAN = (inf, -inf)
 _NOT_MEASURED = array("f", [-1.0]).tobytes()
 _LEAST_STEP_S = 2.0**-10
@@ -198,7 +201,7 @@ class JobFigures:
         if job.tally[SUCCEEDED] < job.done.ended - job.done.bulk_count:
             others = [row for row, index in enumerate(rows.tasks) if states[index - lowest] != SUCCEEDED]
         failed = [row for row in others if states[rows.tasks[row] - lowest] in FAILURES]
-        cancelled = {row for row in others if states[rows.tasks[row] - lowest] in (CANCELLED, PRUNED)}
+        cancelled = {row for row in others if states[rows.tasks[row] - lowest] in _STOPPED}
         never = {row for row in cancelled if not isfinite(started[row])}
         have_all_started = isfinite(sum(started))
         if not have_all_started:
@@ -242,7 +245,7 @@ class JobFigures:
             past = [each for one in histories[first : first + _SMALL_RUN] for each in one.attempts if each.started_at]
             begun.add(each.started_at for each in past if each.started_at)
             returned.add(each.finished_at for each in past)
-            retried.add(each.finished_at for each in past if each.state in ("failed", "timed_out", "lost"))
+            retried.add(each.finished_at for each in past if each.state in FAILURE_STATES)
             yield
         yield from self.update()
         begun.add(each.started_at for each in job.running.values() if each.started_at is not None)

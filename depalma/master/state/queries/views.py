@@ -23,7 +23,7 @@ from depalma.master.state.queries.placement_reasons import (
 from depalma.master.state.queries.progress import job_progress, task_gpu_use, task_progress, task_warnings
 from depalma.master.state.queue.gangs import checkpoint_owner
 from depalma.master.state.queue.resource_requests import gpu_share, shown
-from depalma.master.state.task_states import QUEUED, UNBLOCKED, UNENDED, WAITING_WORDS, WORDS
+from depalma.master.state.task_states import QUEUED, UNBLOCKED, UNENDED, WORDS
 from depalma.model import (
     FINAL_STATES,
     AttemptView,
@@ -42,6 +42,7 @@ from depalma.model.data.working_directory import left_files
 from depalma.model.machines.hosts import NO_SANDBOX, Isolation
 from depalma.model.software.code_tree import CodeEntry
 from depalma.model.submission.typed_commands import command_line
+from depalma.model.task_states import WAITING_STATES
 
 __all__ = [
     "code_view", "command_of", "host_view", "is_awaited", "job_cause", "job_reason", "job_view", "task_cause",
@@ -351,7 +352,7 @@ def _indices(job: Job, state_filter: TaskState | None, after: int) -> Iterator[i
     states, code = job.states, WORDS.index(state_filter) if state_filter in WORDS else -1
     if job.suspension is not None and state_filter not in FINAL_STATES:
         states, code = states.translate(UNENDED), QUEUED if state_filter == "suspended" else -1
-    elif state_filter in WAITING_WORDS:
+    elif state_filter in WAITING_STATES:
         # All waiting tasks are shown as held in a held job, and as blocked in a job that waits as a whole.
         if job.held:
             whole = "held"

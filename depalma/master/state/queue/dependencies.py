@@ -20,26 +20,22 @@ from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, inher
 from depalma.master.state.queue.sources import (
     ResultWaiters,
     add_sources,
-    as_verb,
     awaited_results,
     check_sources,
     follow_results,
 )
 from depalma.master.state.steps import Steps, batches
-from depalma.master.state.task_states import BLOCKED, PRUNED, WORDS
+from depalma.master.state.task_states import BLOCKED, CUT_SHORT_CODES, PRUNED, WORDS
 from depalma.master.state.unmet_needs import UnmetNeed
 from depalma.model import Dependency, JobSpec
 from depalma.model.data.each_file import giver_of
+from depalma.model.task_states import DONE_STATES, FAILURE_STATES, FINAL_STATES, STATES
 
 if TYPE_CHECKING:
     from depalma.master.state.cluster_state import ClusterState
     from depalma.master.state.jobs import Job
 
-_MEETS: Final = {
-    "ok": frozenset({"succeeded", "pruned"}),
-    "fail": frozenset({"failed", "timed_out", "lost"}),
-    "any": frozenset({"succeeded", "failed", "timed_out", "lost", "cancelled", "pruned"}),
-}
+_MEETS: Final = {"ok": frozenset(DONE_STATES), "fail": frozenset(FAILURE_STATES), "any": FINAL_STATES}
 _EXPECTED: Final = {"ok": "succeed", "fail": "fail", "any": "end"}
 #: Jobs that are named one by one when all of them are waited for.
 _NAMED = 3
@@ -141,7 +137,7 @@ def doomed(state: ClusterState, spec: JobSpec) -> str:
 
 def _end_as_verb(end: str) -> str:
     """Returns the end of an awaited job or task as the predicate of a sentence, such as `timed out`."""
-    return "does not exist" if end == ABSENT else as_verb(end)
+    return "does not exist" if end == ABSENT else STATES[end].verb
 
 
 def begin(state: ClusterState, job: Job, at: float) -> Steps[None]:
@@ -289,13 +285,13 @@ def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, se
     for ended in source.finished_order.ended_since(seen, range(job.first, job.first + job.total)):
         waiting = [index - job.first for index in ended if job.masks[index - job.first] & bit]
         for code, positions in groupby(waiting, lambda position: source.states[position + shift]):
-            if code == PRUNED and one.when == "ok":
+            if code in CUT_SHORT_CODES and one.when == "ok":
                 _prune_with(state, job, list(positions), source, at)
             elif WORDS[code] in _MEETS[one.when]:
                 for position in positions:
                     job.met_by_task(position, bit)
             else:
-                reason = f"waited for task {source.id}.{OWN_INDEX} to {expected}; it {as_verb(WORDS[code])}"
+                reason = f"waited for task {source.id}.{OWN_INDEX} to {expected}; it {STATES[WORDS[code]].verb}"
                 cancelled.cancel(list(positions), reason, UnmetNeed("same_task", source.id))
         yield
     cancelled.add_events()

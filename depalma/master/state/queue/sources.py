@@ -37,6 +37,7 @@ from depalma.model.submission.sources import (
     jobs_read_by,
     source_jobs,
 )
+from depalma.model.task_states import STATES
 
 if TYPE_CHECKING:
     from depalma.master.state.cluster_state import ClusterState
@@ -302,18 +303,13 @@ def depends_on(source: Source, what: str) -> Cancellation:
     return Cancellation(reason, UnmetNeed("result", source.job, source.task))
 
 
-def as_verb(word: str) -> str:
-    """Returns a final state as what happened to a task or job, such as `was lost`."""
-    return f"was {word}" if word in ("lost", "cancelled", "pruned") else word.replace("_", " ")
-
-
 def _first_cause(source: Source, outcome: FinishedTask) -> Cancellation:
     """Returns why tasks are cancelled for a source without a result. A source that was itself cancelled for lack of a
     result passes its reason on, so that the original failure is named.
     """
     if outcome.unmet_need is not None and outcome.unmet_need.kind == "result":
         return Cancellation(outcome.error, outcome.unmet_need)
-    return depends_on(source, f"which {as_verb(outcome.state)}")
+    return depends_on(source, f"which {STATES[outcome.state].verb}")
 
 
 def cause_of(outcome: FinishedTask) -> TaskId | None:

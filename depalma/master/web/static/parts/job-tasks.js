@@ -8,11 +8,11 @@ import { ctl, flags } from "../core/text.js";
 import { elapsed, useNow } from "./job-columns.js";
 import { Card, Empty, hostLink, loaded, taskLink, when } from "./layout.js";
 import { StateMap } from "./map.js";
-import { COUNTED, Counts, FAILED, RUNNING, State, toneOf, WAITING, wordOf } from "./state.js";
+import { COUNTED, Counts, FAILED, RUNNING, State, statesOf, toneOf, wordOf } from "./state.js";
 import { Choice, Onward, Table } from "./table.js";
 
 // A square of several tasks looks like the first of these that it has: one failure in a million must be seen.
-const BY_WEIGHT = [...FAILED, ...RUNNING, ...WAITING, "cancelled", "succeeded", "pruned"];
+const BY_WEIGHT = statesOf("failure", "active", "waiting", "withdrawn", "success", "cut_short");
 
 export function TaskMap({ job, query }) {
   const view = useView(`/v1/jobs/${job.id}/map`, { first: query.first, count: query.count });
@@ -88,7 +88,8 @@ export function TaskList({ job, query }) {
     <${TaskTable} label="Task list" columns=${Object.values(TASK)} rows=${tasks} empty="No such tasks." />
     <${Onward} name="after" next=${more ? tasks.at(-1)?.index : null} />
   `;
-  const states = html`<${Choice} name="state" label="State" options=${job.tasks.pruned ? [...STATES, ["pruned", "Pruned"]] : STATES} resets=${["after"]} />`;
+  const options = job.tasks.pruned ? [...STATES, [statesOf("cut_short").join(), "Pruned"]] : STATES;
+  const states = html`<${Choice} name="state" label="State" options=${options} resets=${["after"]} />`;
   const command = ctl("show", job.id, flags({ tasks: query.state?.split(",")[0] }));
   return html`<${Card} title="Task list" tools=${states} command=${command}>${loaded(view, show)}<//>`;
 }

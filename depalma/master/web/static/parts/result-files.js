@@ -10,7 +10,7 @@ import { ctl } from "../core/text.js";
 import { Download } from "./download.js";
 import { Card, Empty, loaded, Notes } from "./layout.js";
 import { isImage, Preview } from "./preview.js";
-import { FAILED } from "./state.js";
+import { FAILED, failedTasks, statesOf } from "./state.js";
 import { Choice, Onward } from "./table.js";
 
 // A master has to unpack an archive to list it. For a large one, that waits until somebody asks.
@@ -123,7 +123,7 @@ export const TaskLeftFiles = ({ task, query }) =>
 
 /** The same for the first tasks of a job that did not succeed. */
 export function JobLeftFiles({ job, query }) {
-  const state = job.tasks.failed + job.tasks.lost ? FAILED.join() : job.tasks.cancelled && "cancelled";
+  const state = failedTasks(job.tasks) ? FAILED.join() : job.tasks.cancelled && statesOf("withdrawn").join();
   const { data } = useView(state && `/v1/jobs/${job.id}/tasks`, { state, limit: MAX_TASKS });
   const tasks = data?.tasks.filter(hasLeftFiles) ?? [];
   const task = tasks.find(({ id }) => id === query.left_by) ?? tasks[0];

@@ -3,23 +3,13 @@
 import { capital, duration, NOTHING, number, percent, percentDone } from "../core/format.js";
 import { html } from "../core/html.js";
 import { now } from "../core/live.js";
+import STATES from "../state-table.js"; // The master makes this module from its table of states.
 import { Icon } from "./icon.js";
 
 const LOOKS = {
-  queued: ["idle", "clock"],
+  ...Object.fromEntries(Object.entries(STATES).map(([state, { tone, icon }]) => [state, [tone, icon]])),
   cannot_start: ["bad", "stop"],
-  blocked: ["idle", "lock"],
-  held: ["warn", "pause"],
-  suspended: ["warn", "pause"],
-  assigned: ["busy", "play"],
-  running: ["busy", "play"],
-  succeeded: ["good", "check"],
   mostly_good: ["warn", "check"],
-  failed: ["bad", "cross"],
-  timed_out: ["bad", "clock"],
-  lost: ["bad", "alert"],
-  cancelled: ["off", "stop"],
-  pruned: ["off", "cut"],
   up: ["good", "check"],
   working: ["busy", "play"],
   idle: ["good", "check"],
@@ -42,12 +32,17 @@ const LOOKS = {
   unreachable: ["bad", "alert"],
 };
 
-export const RUNNING = ["running", "assigned", "suspended"];
-export const WAITING = ["queued", "held", "blocked"];
-export const FAILED = ["failed", "timed_out", "lost"];
-export const FINAL = ["succeeded", "pruned", "cancelled", ...FAILED];
+/** The states of tasks and jobs that are of these kinds, in the order of the kinds. */
+export const statesOf = (...kinds) => kinds.flatMap((kind) => Object.keys(STATES).filter((state) => STATES[state].kind === kind));
+const countsOf = (...kinds) => [...new Set(statesOf(...kinds).map((state) => STATES[state].counted_as))];
+
+export const RUNNING = statesOf("active");
+export const WAITING = statesOf("waiting");
+export const FAILED = statesOf("failure");
+export const FINAL = statesOf("success", "cut_short", "failure", "withdrawn");
 /** What the tasks of a job are counted by, in the order in which they are drawn. */
-export const COUNTED = ["succeeded", "pruned", "failed", "lost", "cancelled", "running", "queued"];
+export const COUNTED = [...countsOf("success", "cut_short", "failure", "withdrawn"), "running", "queued"];
+const FAILURE_COUNTS = countsOf("failure");
 
 const look = (state) => LOOKS[state] ?? ["idle", "ring"];
 export const toneOf = (state) => look(state)[0];
@@ -77,6 +72,7 @@ export const Counts = ({ counts, states = Object.keys(counts) }) => html`
 `;
 
 export const doneTasks = (tasks) => tasks.total - tasks.queued - tasks.running;
+export const failedTasks = (tasks) => FAILURE_COUNTS.reduce((sum, count) => sum + tasks[count], 0);
 
 /** Returns the estimated time until the end; nothing if there is no estimate, or it has proved wrong. */
 export const remaining = (progress) => (progress?.ends_at > now() ? duration(Math.ceil(progress.ends_at - now())) : "");
@@ -95,7 +91,7 @@ export function Progress({ job }) {
   const { tasks, progress } = job;
   if (tasks.total === 1 && tasks.running && progress?.fraction != null) return html`<${Reported} ...${job} />`;
   const done = doneTasks(tasks);
-  const failed = tasks.failed + tasks.lost;
+  const failed = failedTasks(tasks);
   const present = COUNTED.filter((state) => tasks[state]);
   const words = present.map((state) => `${number(tasks[state])} ${state}`).join(", ") || "no tasks";
   const filled = { ...tasks, queued: 0, running: (progress?.fraction ?? 0) * tasks.total - done };

@@ -18,7 +18,7 @@ import { Card, Command, hostLink, loaded, Notice, Page, taskLink, Warnings } fro
 import { outageNotice } from "../parts/outage.js";
 import { JobFiles, JobLeftFiles } from "../parts/result-files.js";
 import { Reuse } from "../parts/reuse.js";
-import { doneTasks, FAILED, shownState, State, wordOf } from "../parts/state.js";
+import { doneTasks, FAILED, failedTasks, shownState, State, wordOf } from "../parts/state.js";
 import { submitLike } from "../parts/submit.js";
 import { Sweep } from "../parts/sweep.js";
 import { Table } from "../parts/table.js";
@@ -220,7 +220,7 @@ function Body({ job, query, me }) {
   const running = useView(job.tasks.running > 0 && `/v1/jobs/${job.id}/tasks`, { state: "running", limit: 100 }).data;
   const outages = (running?.tasks ?? []).map((task) => task.outage).filter(Boolean);
   const single = job.tasks.total === 1;
-  const hasFailures = job.tasks.failed + job.tasks.lost > 0 && !(single && kept);
+  const hasFailures = failedTasks(job.tasks) > 0 && !(single && kept);
   const large = job.tasks.total > FEW_TASKS;
   // Of the only task of an archived job, just what a sweep shows is left.
   const isSweep = me.mayRead(job) && (!single || job.archived) && Boolean(job.progress);

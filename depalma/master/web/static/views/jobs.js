@@ -9,7 +9,7 @@ import { JOB } from "../parts/job-columns.js";
 import { NONE, Selection, tickColumn } from "../parts/job-selection.js";
 import { Card, loaded, Notes, Page } from "../parts/layout.js";
 import { MomentField } from "../parts/moment-field.js";
-import { FAILED, RUNNING, WAITING } from "../parts/state.js";
+import { FAILED, RUNNING, statesOf, WAITING } from "../parts/state.js";
 import { Choice, Filter, offsetOf, Pager, Table, useSettled } from "../parts/table.js";
 
 const GROUPS = {
@@ -17,7 +17,7 @@ const GROUPS = {
   Waiting: WAITING,
   Failed: FAILED,
   Succeeded: ["succeeded"],
-  Cancelled: ["cancelled"],
+  Cancelled: statesOf("withdrawn"),
 };
 const FILTERS = ["user", "tag", "group", "host"];
 const SEARCH = ["q", "state", "ended_since", "until", ...FILTERS];

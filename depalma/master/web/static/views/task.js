@@ -12,7 +12,7 @@ import { gpuUseText } from "../parts/gpu-use.js";
 import { elapsed } from "../parts/job-columns.js";
 import { Card, Facts, hostLink, loaded, momentLink, Notice, Page, taskLink, Warnings, when } from "../parts/layout.js";
 import { outageNotice } from "../parts/outage.js";
-import { Reported, RUNNING, State, WAITING } from "../parts/state.js";
+import { iconOf, Reported, RUNNING, State, statesOf, WAITING } from "../parts/state.js";
 import { submitLike } from "../parts/submit.js";
 import { PagedTable } from "../parts/table.js";
 import { TaskWork } from "../parts/task-work.js";
@@ -61,8 +61,11 @@ function Details({ task, readable }) {
   return html`<${Card} title="Details"><${Facts} facts=${facts} /><//>`;
 }
 
-/** In these states, the `error` of a task is only a remark. */
-const ERROR_LOOKS = { succeeded: { tone: "idle" }, pruned: { tone: "idle", icon: "cut" } };
+/** The `error` of a task that has succeeded or was cut short is only a remark. */
+function errorLook(state) {
+  if (statesOf("cut_short").includes(state)) return { tone: "idle", icon: iconOf(state) };
+  return { tone: state === "succeeded" ? "idle" : "bad" };
+}
 
 const pruning = (id) => ({
   title: `Prune task ${id}`,
@@ -81,7 +84,7 @@ export default function Task({ id, query, me }) {
   const job = useView(`/v1/jobs/${jobId}`).data;
   const readable = job && me.mayRead(job);
   const show = (task) => html`
-    ${task.error && html`<${Notice} ...${ERROR_LOOKS[task.state] ?? { tone: "bad" }}><pre>${task.error}</pre><//>`}
+    ${task.error && html`<${Notice} ...${errorLook(task.state)}><pre>${task.error}</pre><//>`}
     ${task.reused_from &&
     html`<${Notice} tone="idle" icon="check">This task has reused the result of task ${taskLink(task.reused_from)}.<//>`}
     ${task.outage && outageNotice(task.outage)}
