@@ -23,14 +23,12 @@ from depalma.master.state.resumption import Resumption
 from depalma.master.state.task_keys import TaskId, TaskKeys
 from depalma.master.state.task_states import (
     BLOCKED,
-    CANCELLED,
-    FAILED,
+    COUNTED_AS,
+    DONE_CODES,
     FINAL_CODES,
-    LOST,
-    PRUNED,
     QUEUED,
     SUCCEEDED,
-    TIMED_OUT,
+    UNDONE_CODES,
     WORDS,
 )
 from depalma.master.state.unmet_needs import UnmetNeed
@@ -301,7 +299,7 @@ class JobRecord:
             return Reruns(in_this_job=False, in_a_copy=False)
         spec = self.spec
         in_a_copy = self.total == spec.count  # the specification lacks the tasks that were added later
-        if self.is_final and self.tally[SUCCEEDED] + self.tally[PRUNED] == self.total:
+        if self.is_final and sum(self.tally[code] for code in DONE_CODES) == self.total:
             return Reruns(not spec.durable and not self.cancelled, in_a_copy)
         # Even a task that has succeeded runs again with its gang, or when its result is lost.
         if positions is None or self.request.gang or not spec.durable:
@@ -339,18 +337,17 @@ class JobRecord:
         return self.resumption.pruning if self.resumption is not None else NONE_CANCELLING
 
     def counts(self) -> TaskCounts:
-        """Returns the numbers of the job's tasks by state. Those that timed out count as failed."""
-        tally = self.tally
+        """Returns the numbers of the job's tasks by what their states are counted as."""
+        ended: dict[str, int] = {}
+        for code, count in COUNTED_AS.items():
+            if number := self.tally[code]:
+                ended[count] = ended.get(count, 0) + number
         return TaskCounts(
             total=len(self.states),
             queued=self.queued,
             running=len(self.running),
-            succeeded=tally[SUCCEEDED],
-            failed=tally[FAILED] + tally[TIMED_OUT],
-            cancelled=tally[CANCELLED],
-            lost=tally[LOST],
-            pruned=tally[PRUNED],
             reused=self.keys.reused if self.keys is not None else 0,
+            **ended,
         )
 
     def state(self) -> TaskState:
@@ -363,14 +360,10 @@ class JobRecord:
             if self.held:
                 return "held"
             return "blocked" if self.waits or 0 < self.blocked == self.queued else "queued"
-        tally = self.tally
-        if tally[FAILED]:
-            return "failed"
-        if tally[TIMED_OUT]:
-            return "timed_out"
-        if tally[LOST]:
-            return "lost"
-        return "cancelled" if tally[CANCELLED] or self.cancelled else "succeeded"
+        for code in UNDONE_CODES:
+            if self.tally[code]:
+                return WORDS[code]
+        return "cancelled" if self.cancelled else "succeeded"
 
     @property
     def exit_code(self) -> int | None:

@@ -14,6 +14,7 @@ from depalma.master.state.task_states import (
     ASSIGNED,
     BLOCKED,
     CANCELLED,
+    DONE_CODES,
     FAILED,
     LOST,
     PRUNED,
@@ -124,7 +125,7 @@ class JobTasks(JobRecord):
             done.add_usage(*report.usage)
         if self.started_at is None:
             self.started_at = attempt.assigned_at if started is None else started
-        if code not in (SUCCEEDED, PRUNED):
+        if code not in DONE_CODES:
             self._note_bad(index, code, report)
         if self.histories:
             self._begin_pause_if_idle(at)

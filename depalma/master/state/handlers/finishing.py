@@ -32,6 +32,7 @@ from depalma.master.state.task_states import (
     BLOCKED,
     CANCELLED,
     FAILED,
+    FAILURES,
     LOST,
     OUTCOMES,
     PRUNED,
@@ -223,7 +224,7 @@ def _decide(state: ClusterState, job: Job, attempt: Attempt, report: Report) -> 
     # Old rule: going back uses no retry outside a scratch directory either.
     if back_to is not None and (may_repeat_unasked(job.spec) or state.replays_before(8)):
         return _Decision(FAILED, True, False, WORDS[FAILED], back_to)
-    counts = code in (FAILED, TIMED_OUT)
+    counts = code in FAILURES
     ended_with = 128 + report.signal if report.signal else report.exit_code  # as everywhere where a code is shown
     is_final = report.fault is not None and report.fault.is_final
     retry = counts and not is_final and _may_retry(job, report.task, code, ended_with)
