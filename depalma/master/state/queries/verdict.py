@@ -22,6 +22,7 @@ from depalma.master.state.queue.quotas import SLOTS, amount, holders_of, in_word
 from depalma.master.state.queue.resource_requests import GPUS, ResourceRequest
 from depalma.master.state.steps import Steps
 from depalma.model.api.quotes import NO_QUOTES, Quotes
+from depalma.model.task_states import STATES
 from depalma.model.text.amounts import counted
 
 _MOST_IN_THE_WAY = 10
@@ -31,7 +32,6 @@ _NAMED = 3
 _SEARCHED = 20
 #: A task keeps coming back after so many returns in a row, or after fewer that faults have caused.
 _MANY_RETURNS, _MANY_SETBACKS = 5, 2
-_ENDINGS = {"succeeded": "has succeeded", "failed": "has failed", "timed_out": "has timed out", "lost": "was lost"}
 _HOST_STATES = {"owner": "in use by its owner", "kicked": "set aside"}
 
 
@@ -109,7 +109,8 @@ def _ending(job: Job, quotes: Quotes) -> str:
     reason = job_reason(job, quotes)
     if job.cancelled:
         return f"Job {job.id} was {reason}."
-    ending = _ENDINGS.get(job.state(), "was cancelled")
+    verb = STATES[job.state()].verb
+    ending = verb if verb.startswith("was ") else f"has {verb}"
     return f"Job {job.id} {ending}: {reason}" if reason else f"Job {job.id} {ending}."
 
 
