@@ -20,6 +20,7 @@ from depalma.master.state.queries.views import task_view
 from depalma.model import FINAL_STATES, TaskView
 from depalma.model.output.lines import Search
 from depalma.model.output.tail import AttemptTail, OutputTail, unpack
+from depalma.model.task_states import OWN_ENDS
 
 STREAMS = ("stdout", "stderr", "both")
 #: Most output bytes in one response; larger pieces would delay the agent's other frames.
@@ -268,7 +269,7 @@ class OutputReader:
             raise Problem("log_unavailable", f"{self._where}: {problem}, {text}")
         if found is None:
             nothing = OutputPiece(b"", True, offset, kept=True, complete=True)
-            if state in ("succeeded", "failed") and not offset:  # Its host has reported that it printed nothing.
+            if state in OWN_ENDS and not offset:  # Its host has reported that it printed nothing.
                 return nothing
             note = f"{self._where}: {problem}, and the masters have none of its output"
             return nothing._replace(note=note, gap_at=offset)

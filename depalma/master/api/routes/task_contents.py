@@ -18,6 +18,7 @@ from depalma.master.blobs.service import BadBlob, UnknownBlob
 from depalma.master.state.completions import FinishedTask
 from depalma.model.api.job_views import MAX_CONTENTS, JobContents, TaskContents
 from depalma.model.output.tail import unpack
+from depalma.model.task_states import OWN_ENDS
 
 #: An answer takes no further task once it has so many bytes.
 _MOST_BYTES = 4 * 1024 * 1024
@@ -53,7 +54,7 @@ async def _output(api: Api, index: int, done: FinishedTask) -> TaskContents | No
     """Returns those streams of a task whose tails are all of them."""
     blobs, found = api.services.blobs, done.tail
     if found is None:  # Only a task that has ended by itself is known to have printed nothing.
-        has_reported = done.host and done.state in ("succeeded", "failed")
+        has_reported = done.host and done.state in OWN_ENDS
         return TaskContents(index, done.attempt, stdout=b"", stderr=b"") if has_reported else None
     if not (found.inline or (found.digest and blobs.has(found.digest))):
         return None

@@ -22,9 +22,9 @@ from depalma.master.state.hosts import Host
 from depalma.master.state.queries.job_matches import JobSearch, count_by_state, first_jobs
 from depalma.master.state.queries.obstacles import public_reason
 from depalma.master.state.queries.slots import slots_and_use
-from depalma.master.state.task_states import WAITING_WORDS
 from depalma.model import HostState
 from depalma.model.api.cluster_views import HostMap, HostRow, HostsFound, HostTask, HostTasks, Summary
+from depalma.model.task_states import FAILURE_STATES, WAITING_STATES
 
 _FEW = 8
 _MAX_TASKS = 200
@@ -77,10 +77,10 @@ async def summary(api: Api, request: web.Request) -> web.StreamResponse:
     # A job waits as long as one of its tasks does, also while others run.
     begun = [key for word, keys in jobs if word in _BEGUN for key in keys]
     partly = sorted(key for key in begun if (job := state.jobs.get(key[1])) and job.queued)
-    with_waiting = [*((word, keys) for word, keys in jobs if word in WAITING_WORDS), ("partly", partly)]
+    with_waiting = [*((word, keys) for word, keys in jobs if word in WAITING_STATES), ("partly", partly)]
     running, waiting, failed = (
         job_rows(api, first_jobs(keys, states, _FEW, descending=True))
-        for keys, states in ((jobs, _BEGUN), (with_waiting, ()), (jobs, ("failed", "timed_out", "lost")))
+        for keys, states in ((jobs, _BEGUN), (with_waiting, ()), (jobs, FAILURE_STATES))
     )
     hosts = state.hosts.values()
     words = [host.shown_state for host in hosts]
