@@ -25,7 +25,7 @@ from depalma.master.state.jobs import Job
 from depalma.master.state.queries.task_results import task_results
 from depalma.master.state.queries.views import command_of, job_cause, job_reason
 from depalma.master.state.snapshot.records import JobRecord, job_of, job_record
-from depalma.master.state.task_states import FINAL_CODES, PRUNED, WORDS
+from depalma.master.state.task_states import FINAL_CODES, WORDS
 from depalma.model import JobView, TaskCounts
 from depalma.model.api.accounting import JobUse
 from depalma.model.api.quotes import ALL_QUOTES
@@ -154,7 +154,7 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
         spec.kind, spec.priority, spec.tags, spec.group, job.code_index, tally_of(job),
         job.exit_code, job_reason(job, ALL_QUOTES)[:ERROR_CHARACTERS], command_of(spec)[:ERROR_CHARACTERS],
         first.cpus, first.memory_bytes, fixed_gpus(first), hosts, tuple(others), job.submitted_by,
-        job.paused_s, job_cause(job), job.removed, job.cancelled, spec.readers, job.tally[PRUNED],
+        job.paused_s, job_cause(job), job.removed, job.cancelled, spec.readers, job.counts().pruned,
     )  # fmt: skip
     stored = job_record(job, None, histories, [])
     stored.spec = replace(spec, script=bool(spec.script), **_NOT_ARCHIVED)

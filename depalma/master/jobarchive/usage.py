@@ -8,9 +8,9 @@ from collections.abc import Generator, Sequence
 from msgspec.structs import astuple, replace
 
 from depalma.master.state.jobs import Job
-from depalma.master.state.task_states import CANCELLED, FAILED, LOST, PRUNED, SUCCEEDED, TIMED_OUT
+from depalma.master.state.task_states import FINAL_CODES, WORDS
 from depalma.model import slots_of
-from depalma.model.api.accounting import HostUse, JobUse
+from depalma.model.api.accounting import ENDS, HostUse, JobUse, accounted_as
 from depalma.model.jobs import Alternative, fixed_gpus, further_requests
 from depalma.model.machines.gpu_fractions import WHOLE
 from depalma.model.machines.gpus import GpuUse
@@ -20,9 +20,8 @@ from depalma.model.submission.job_changes import requests_of
 Asked = tuple[float, int, float]
 #: Rows and histories between two yields: 1 or 2 ms of work.
 SLICE = 1_000
-_STATES = (SUCCEEDED, FAILED, TIMED_OUT, CANCELLED, LOST)
-#: Columns of a host's numbers: attempts, seconds, and then tasks by _STATES.
-_COLUMN = {state: column for column, state in enumerate(_STATES, 2)} | {PRUNED: 2}  # It was no failure.
+#: The column of each final state among a host's numbers, which are attempts, seconds, and then tasks by ENDS.
+_COLUMN = {code: 2 + ENDS.index(accounted_as(WORDS[code])) for code in FINAL_CODES}
 
 
 class StoredHostUse(HostUse, frozen=True):
@@ -35,8 +34,11 @@ class StoredHostUse(HostUse, frozen=True):
 
 
 def tally_of(job: Job) -> tuple[int, ...]:
-    """Returns how many tasks succeeded or were pruned, failed, timed out, were cancelled and were lost."""
-    return tuple(job.tally[state] + (job.tally[PRUNED] if state == SUCCEEDED else 0) for state in _STATES)
+    """Returns the numbers of the tasks that have ended, by ENDS."""
+    tally = [0] * len(ENDS)
+    for code, column in _COLUMN.items():
+        tally[column - 2] += job.tally[code]
+    return tuple(tally)
 
 
 def host_uses(job: Job, now: float) -> Generator[None, None, tuple[StoredHostUse, ...]]:
