@@ -33,8 +33,7 @@ from depalma.master.state.queries.lasting_jobs import all_unstored_files, kept_j
 from depalma.master.state.snapshot.new_cluster import blobs_of_job
 from depalma.master.state.steps import at_once
 from depalma.model.data.attachments import Table
-
-_TASK_FIELDS = ("queued", "running", "succeeded", "failed", "cancelled", "lost", "pruned")
+from depalma.model.task_states import COUNTS
 
 
 class Inspection(Struct, frozen=True, kw_only=True):
@@ -92,7 +91,7 @@ def inspect(
     tasks: Counter[str] = Counter()
     for job in state.jobs.values():
         counts = job.counts()
-        tasks.update({field: getattr(counts, field) for field in _TASK_FIELDS})
+        tasks.update({field: getattr(counts, field) for field in COUNTS})
     offsets = {blob.digest: blob.offset for blob in loaded.blobs}
     with path.open("rb") as file:
 
