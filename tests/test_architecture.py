@@ -14,6 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from depalma.model.task_states import FINAL_STATES
+
 ROOT = Path(__file__).parents[1]
 PACKAGE = ROOT / "depalma"
 MODULES = sorted(PACKAGE.rglob("*.py"))
@@ -377,6 +379,48 @@ def test_no_error_is_swallowed() -> None:
         for path in (*MODULES, *TESTS)
         for node in ast.walk(tree_of(path))
         if swallows(node)
+    ]
+
+    assert not found, offences(found)
+
+
+#: The files that may name several final states together, and why.
+NAME_FINAL_STATES = {
+    "model/task_states.py": "the table",
+    "master/state/task_states.py": "their bytes and transitions",
+    "model/api/accounting.py": "fields that the archive stores",
+    "ctl/commands/administration/accounting.py": "the promised columns of an export",
+    "agent/gangs/rendezvous.py": "outcomes of attempts",
+    "client/output/progress.py": "ends of futures",
+    "ctl/commands/watching/report.py": "curves of a timeline",
+    "model/output/ranking.py": "caveats of a ranking",
+}
+
+
+def literal_collections(path: Path) -> Iterator[tuple[int, list[str]]]:
+    """Yields the line and the words of each collection that a file spells out. `FAILED` is taken for `failed`."""
+    if path.suffix == ".js":
+        for number, line in enumerate(path.read_text().splitlines(), 1):
+            for words in re.findall(r'\[[^][]*\]|"[\w,]+"', line):
+                yield number, re.findall(r'(?<=[",])\w+(?=[",])', words)
+        return
+    for node in ast.walk(tree_of(path)):
+        match node:
+            case ast.Tuple(items) | ast.List(items) | ast.Set(items) | ast.Dict(items):
+                names = [item.id.lower() for item in items if isinstance(item, ast.Name) and item.id.isupper()]
+                yield node.lineno, names + [item.value for item in items if isinstance(item, ast.Constant)]
+            case ast.Constant(str(text)):
+                yield node.lineno, text.split(",")
+
+
+def test_only_the_table_says_which_final_states_belong_together() -> None:
+    """A reader with a list of its own would overlook a new state. Take a set from `model/task_states.py`."""
+    found = [
+        f"depalma/{name_of(path)}:{line}"
+        for path in (*MODULES, *PACKAGE.rglob("*.js"))
+        if name_of(path) not in NAME_FINAL_STATES and not name_of(path).startswith(UPGRADES)
+        for line, words in literal_collections(path)
+        if len(FINAL_STATES.intersection(words)) > 1
     ]
 
     assert not found, offences(found)
