@@ -101,7 +101,10 @@ class HostIndex:
         return [hosts[name].stamp if name else None for name in self._names]
 
     def requirements(self, request: ResourceRequest) -> tuple[Requirement, ...]:
-        """Splits a request into its cached single requirements. Slots are left out, since the leader checks them."""
+        """Splits a request into its cached single requirements.
+
+        Every field that `misfit` reads must be here, except for slots, which the leader checks.
+        """
         asked = [_ANYTHING]
         if request.on_host:
             asked.append(_ANYTHING._replace(on_host=request.on_host))
@@ -111,6 +114,8 @@ class HostIndex:
             asked.append(_ANYTHING._replace(group=request.group))
         if request.is_personal:
             asked.append(_ANYTHING._replace(is_personal=True))
+        if request.needs_landlock:
+            asked.append(_ANYTHING._replace(needs_landlock=True))
         if request.code_index:
             asked.append(_ANYTHING._replace(code_index=request.code_index))
         if request.environment:
