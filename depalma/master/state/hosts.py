@@ -9,14 +9,12 @@ from msgspec import Struct
 
 from depalma.master.state.jobs import Attempt
 from depalma.master.state.kept_workers import KeptWorker
-from depalma.master.state.queue.gpus import BARRED, DriverMismatch, GpuFit, Taken, fit_of, inventory
+from depalma.master.state.queue.gpus import BARRED, DriverMismatch, GpuFit, Taken, fit_of
 from depalma.master.state.queue.resource_requests import (
     GPUS,
     MEMORY,
     Needs,
     ResourceRequest,
-    described,
-    figure_of,
     held,
 )
 from depalma.model import AttemptRef, GpuLoad, HostFacts, HostState, Load
@@ -25,7 +23,6 @@ from depalma.model.machines.gpus import MAX_GPUS, Card, CardFilter
 from depalma.model.machines.hosts import HostIdentity, HostProblem
 from depalma.model.machines.owner_policy import HostPause, OwnerPolicy
 from depalma.model.machines.releases import RELEASE, release_name, release_of
-from depalma.model.text.amounts import size_text
 
 #: Incarnations that are over, remembered so that a late message of one is not taken for a new agent.
 KEEP_OVER = 16
@@ -306,13 +303,6 @@ class Host:
             card.is_instance or card.is_exclusive or request.cards.unmet_requirement(card) for card in self.cards
         )
 
-    def has_in_words(self, request: ResourceRequest, name: str) -> str:
-        """Describes the host's amount of the resource `name`, listing the cards if their kind matters to
-        the request."""
-        if name == GPUS and self.cards_differ_for(request):
-            return inventory(self.cards, self.offered_gpus)
-        return described(name, self.capacity(name))
-
     @property
     def runs_images(self) -> bool:
         """Whether its agent may make the user namespaces that container images need."""
@@ -323,25 +313,10 @@ class Host:
         """Whether it has no sandbox, and is not allowed to run the jobs of personal tokens without one."""
         return self.facts is not None and self.facts.isolation.refuses_personal_jobs
 
-    def cannot_seal(self, request: ResourceRequest) -> bool:
-        """Returns whether the request's tasks are sealed, and its kernel is known to lack the means."""
-        return request.needs_landlock and self.facts is not None and self.facts.isolation.cannot_seal
-
-    def lacks(self, request: ResourceRequest) -> str:
-        """Returns a message about the first resource of which even the empty host has too little; empty if there is
-        none.
-        """
-        for name, number in request.needs:
-            if self.free(request, name, {}) < number:
-                if name == GPUS and self.unified_gpus({}) and self.memory_for(request, {}) > self.capacity(MEMORY):
-                    has, needed = described(MEMORY, self.capacity(MEMORY)), size_text(self.memory_for(request, {}))
-                    return f"has {has}, which its GPU shares; a task needs {needed}"
-                if name == GPUS and (mismatch := self.driver_mismatch(request)):
-                    return f"has {mismatch.has}, a task needs {mismatch.needs}"
-                is_choosy = name == GPUS and self.cards_differ_for(request)
-                needed = request.need_in_words(name) if is_choosy else figure_of(name, number)
-                return f"has {self.has_in_words(request, name)}, a task needs {needed}"
-        return ""
+    @property
+    def cannot_seal(self) -> bool:
+        """Whether its kernel is known to lack the means to seal tasks."""
+        return self.facts is not None and self.facts.isolation.cannot_seal
 
     def driver_mismatch(self, request: ResourceRequest) -> DriverMismatch | None:
         """Explains a lack of GPUs that is due only to the requirements of the request's image; otherwise None."""
@@ -355,7 +330,14 @@ class Host:
 
     def has_room(self, request: ResourceRequest, taken: Mapping[str | int, int]) -> bool:
         """Returns whether one more task with the request may run beside what is `taken`, slots aside."""
-        return all(self.free(request, name, taken) >= number for name, number in request.needs)
+        for name, number in request.needs:  # noqa: SIM110 (a generator would slow the dispatcher down)
+            if self.free(request, name, taken) < number:
+                return False
+        return True
+
+    def lacking(self, request: ResourceRequest, taken: Mapping[str | int, int]) -> list[str]:
+        """Returns the names of the resources for which `has_room` is false."""
+        return [name for name, number in request.needs if self.free(request, name, taken) < number]
 
     def free(self, request: ResourceRequest, name: str, taken: Mapping[str | int, int]) -> int:
         """Returns how much of the resource `name` tasks with this request can still get, given what is `taken`."""

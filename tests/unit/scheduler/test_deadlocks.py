@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from depalma.master.state import commands as c
 from depalma.master.state.queries.placement_reasons import explain
+from depalma.model.machines.hosts import Isolation
 from tests.unit.scheduler.test_lent_slots import child_of, dispatch
+from tests.unit.state.conftest import facts
+from tests.unit.state.reuse_makers import comparison
 
 
 def is_deadlocked(bench, job):
@@ -36,6 +39,16 @@ def test_a_host_that_may_come_back_is_worth_waiting_for(bench):
     bench.host("h2", gpus=1)
     bench.lose("h2")
     assert not is_deadlocked(bench, child)
+
+
+def test_a_host_that_cannot_seal_is_not_worth_waiting_for(bench):
+    bench.host(gpus=1)
+    bench.submit(1, gpus=1)
+    child = child_of(bench, dispatch(bench)[0], gpus=1, reuse=True)
+    bench.ok(comparison(bench, child))
+    bench.host("h2", gpus=1)
+    bench.ok(c.HostUp("h2", "h2-1", facts(isolation=Isolation(cannot_seal=True)), bench.now))
+    assert is_deadlocked(bench, child)
 
 
 def test_the_slot_of_a_waiting_task_is_shown_as_free(bench):

@@ -330,7 +330,7 @@ def check_round(bench, given) -> None:
     last = {}
     for host, ref in given:
         job = jobs[ref[0]]
-        assert misfit(job.request, hosts[host], hosts[host].slots) == ""
+        assert misfit(job.request, hosts[host], hosts[host].slots) is None
         last[job.id] = max(last.get(job.id, -1), ref[1])
     for waiting in jobs.values():
         if not waiting.wants_host:

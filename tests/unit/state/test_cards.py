@@ -12,7 +12,8 @@ from depalma.master.leader.renamed_hosts import hand_over
 from depalma.master.scheduler.candidates import HostOffer
 from depalma.master.scheduler.preemption import preemptions
 from depalma.master.state import commands as c
-from depalma.master.state.queries.placement_reasons import fit_of
+from depalma.master.state.queries.fit_texts import fit_text
+from depalma.master.state.queue.eligibility import fit_now
 from depalma.model import JobSpec
 from depalma.model.machines.gpus import Card, is_model
 from depalma.model.submission.job_changes import JobChanges, changed_spec
@@ -28,6 +29,10 @@ def note(bench, *cards, name="h1"):
         bench.host(name, slots=16)
     bench.ok(c.NoteCards(name, f"{name}-1", cards, bench.now))
     return bench.state.hosts[name]
+
+
+def fit_line(job, host):
+    return fit_text(fit_now(job.request, host, host.slots), job.request, host)
 
 
 def given(job):
@@ -55,7 +60,7 @@ def test_memory_is_a_different_part_of_each_card(bench, gang):
     job = bench.submit(10, gpu_memory_bytes=20 * GIB, gang=gang)
     bench.dispatch()
     assert given(job) == [(1, 84), *[(0, 25)] * 4]
-    assert fit_of(job.request, host, 0) == "fits, but no suitable GPU has 20 GiB free: GPU 1 has 3.84 GiB free"
+    assert fit_line(job, host) == "fits, but no suitable GPU has 20 GiB free: GPU 1 has 3.84 GiB free"
 
 
 def test_one_card_has_to_meet_all_demands(bench):

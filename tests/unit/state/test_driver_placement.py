@@ -7,10 +7,10 @@ from msgspec.structs import replace
 
 from depalma.master.state import commands as c
 from depalma.master.state.queries.never_starts import never_warning
-from depalma.master.state.queue.eligibility import misfit
 from depalma.model.machines.gpus import Card
 from depalma.model.software.driver_requirements import DriverFacts
 from depalma.model.software.images import Image, Layer, PlatformImage
+from tests.unit.state.test_cards import fit_line
 
 DIGEST = "sha256:" + "0" * 64
 OLD = Card("GPU-1", "RTX 4090", 24 << 30, driver=DriverFacts("x86_64", "550.54", "12.4", "geforce"))
@@ -56,7 +56,7 @@ def test_nothing_is_required_without_a_known_driver_of_nvidia(bench, cards, gpus
 
 def test_the_driver_is_not_blamed_for_too_few_cards(bench):
     job = submit(bench, OLD, gpus=2)
-    assert misfit(job.request, bench.state.hosts["h1"], 4) == "has 1 × RTX 4090 (24 GiB), a task needs 2 GPUs"
+    assert fit_line(job, bench.state.hosts["h1"]) == "has 1 × RTX 4090 (24 GiB), a task needs 2 GPUs"
 
 
 @pytest.mark.parametrize(
@@ -64,7 +64,7 @@ def test_the_driver_is_not_blamed_for_too_few_cards(bench):
 )
 def test_reasons_do_not_tell_private_values(bench, private):
     job = submit(bench, OLD, gpus=1, **private)
-    for reason in never_warning(bench.state, job), misfit(job.request, bench.state.hosts["h1"], 4):
+    for reason in never_warning(bench.state, job), fit_line(job, bench.state.hosts["h1"]):
         assert "NVIDIA_REQUIRE_*" in reason
         assert "13" not in reason
 

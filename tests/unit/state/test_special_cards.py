@@ -8,10 +8,9 @@ from depalma.master.leader.hidden_gpus import with_gpus_hidden
 from depalma.master.scheduler.candidates import HostOffer
 from depalma.master.scheduler.dispatcher import plan
 from depalma.master.state.queries.gpus import statuses
-from depalma.master.state.queries.placement_reasons import fit_of
 from depalma.model import JobSpec
 from depalma.model.machines.gpus import Card, CardFilter
-from tests.unit.state.test_cards import GIB, given, note
+from tests.unit.state.test_cards import GIB, fit_line, given, note
 
 SLICES = [Card(f"MIG-{n}", "NVIDIA A100-SXM4-40GB MIG 1g.5gb", 5 * GIB, is_instance=True) for n in range(2)]
 UNIFIED = Card("GPU-u", "NVIDIA GB10", 8 * GIB, is_unified=True)  #: as much as the hosts of a bench have
@@ -22,7 +21,7 @@ def test_a_task_gets_at_most_one_mig_instance(bench):
     pair, single = bench.submit(1, gpus=2), bench.submit(2, gpus=1)
     bench.dispatch()
     assert (given(pair), given(single)) == ([], [(0, 0), (1, 0)])
-    assert "one for a task" in host.lacks(pair.request)
+    assert "one for a task" in fit_line(pair, host)
 
 
 def test_a_mig_instance_matches_only_a_model_that_names_a_profile():
@@ -35,7 +34,7 @@ def test_a_card_in_exclusive_mode_is_given_only_whole(bench):
     half, by_memory = bench.submit(1, gpus=0.5), bench.submit(2, gpu_memory_bytes=GIB)
     bench.dispatch()
     assert (given(half), given(by_memory)) == ([], [(0, 100)])
-    assert "exclusive mode" in host.lacks(half.request)
+    assert "exclusive mode" in fit_line(half, host)
 
 
 def test_a_card_on_which_nobody_may_compute_gets_no_task(bench):
@@ -53,7 +52,7 @@ def test_unified_memory_is_given_out_once(bench, on_gpu, order):
     first, second = (bench.submit(1, **asked) for asked in (on_gpu, {"memory_bytes": 6 * GIB})[::order])
     plain = bench.submit(1)
     assert {ref[0] for _, ref in bench.dispatch()} == {first.id, plain.id}
-    assert "of memory, which its GPU shares, are taken" in fit_of(second.request, host, 0)
+    assert "of memory, which its GPU shares, are taken" in fit_line(second, host)
     bench.finish((first.id, 0, 1))
     assert [ref[0] for _, ref in bench.dispatch()] == [second.id]
 
@@ -63,7 +62,7 @@ def test_a_task_on_unified_memory_takes_the_sum_of_both_its_amounts(bench):
     too_large, job = (bench.submit(9, gpu_memory_bytes=size, memory_bytes=size) for size in (5 * GIB, 2 * GIB))
     bench.dispatch()
     assert (given(too_large), given(job)) == ([], [(0, 25)] * 2)
-    assert "which its GPU shares; a task needs 10" in host.lacks(too_large.request)
+    assert "which its GPU shares; a task needs 10" in fit_line(too_large, host)
 
 
 def test_small_requests_for_memory_do_not_starve_one_for_a_unified_gpu(bench):

@@ -23,7 +23,7 @@ from depalma.master.state.handlers.kept_workers import join_worker, open_worker
 from depalma.master.state.hosts import Host
 from depalma.master.state.job_record import GangRun
 from depalma.master.state.jobs import Attempt, Job
-from depalma.master.state.queue.eligibility import misfit
+from depalma.master.state.queue.eligibility import SOFTWARE, misfit
 from depalma.master.state.queue.gangs import gang_of, members
 from depalma.master.state.queue.gpus import without
 from depalma.master.state.queue.quotas import holders_of
@@ -157,7 +157,7 @@ def _job_terms(state: ClusterState, job: Job | None, host: Host, request: Resour
     is_too_old = 0 < host.agent_release < state.log_release  # A replay goes by the release that has made the entry.
     if state.replays_before(7):  # Old rule: any agent gets the jobs that it can read.
         is_too_old = was_too_old_to_run(host.agent_release, job.spec, is_changed=job.revision > 0)
-    if is_too_old or misfit(request, host, host.slots or request.slots, any_software=True):
+    if is_too_old or misfit(request, host, host.slots or request.slots, ignored=SOFTWARE):
         return "constraint", 0
     limit = job.spec.max_running
     room = limit - len(job.running) if limit else MAX_TASKS

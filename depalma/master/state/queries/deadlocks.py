@@ -10,9 +10,8 @@ from collections import Counter, defaultdict
 from functools import cache
 
 from depalma.master.state.cluster_state import ClusterState
-from depalma.master.state.hosts import Host
 from depalma.master.state.jobs import Job
-from depalma.master.state.queue.label_constraints import broken
+from depalma.master.state.queue.eligibility import PASSING, misfit
 from depalma.master.state.queue.nested_jobs import WaitingTask, lineage
 from depalma.master.state.queue.resource_requests import ResourceRequest, held, needs_of_host
 from depalma.model import AttemptRef
@@ -74,7 +73,12 @@ def _blocked_by_each_other(state: ClusterState, tasks: list[WaitingTask]) -> lis
     @cache
     def lacks_room(request: ResourceRequest) -> bool:
         """Returns whether hosts suit the request, but the waiting tasks alone leave room on none of them."""
-        places = [(each, host) for each in request.variants for host in state.hosts.values() if _suits(each, host)]
+        places = [
+            (each, host)
+            for each in request.variants
+            for host in state.hosts.values()
+            if not misfit(each, host, host.slots, PASSING)  # A host that is away may come back.
+        ]
         return bool(places) and not any(host.has_room(each, taken[host.name]) for each, host in places)
 
     def is_blocked(job: Job) -> bool:
@@ -88,15 +92,3 @@ def _blocked_by_each_other(state: ClusterState, tasks: list[WaitingTask]) -> lis
 def _request(task: WaitingTask) -> ResourceRequest:
     """Returns the slots and resources that a waiting parent task holds."""
     return task.job.request_of(task.job.running[task.ref[1]])
-
-
-def _suits(request: ResourceRequest, host: Host) -> bool:
-    """Returns whether the host could run the request when empty. Its state is ignored, since it may come back."""
-    return (
-        request.allows(host.name)
-        and (not request.group or request.group in host.groups)
-        and not broken(request.labels, host.labels)
-        and not (request.is_personal and host.refuses_personal_jobs)
-        and host.slots >= request.slots
-        and not host.lacks(request)
-    )

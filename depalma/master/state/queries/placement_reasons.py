@@ -12,19 +12,14 @@ from depalma.master.state.hosts import Host
 from depalma.master.state.jobs import Job
 from depalma.master.state.printable_text import moment
 from depalma.master.state.queries.deadlocks import deadlock_lines
+from depalma.master.state.queries.fit_texts import fit_text
 from depalma.master.state.queries.never_starts import no_host_cause
 from depalma.master.state.queries.queue_position import limit_text, position_lines, reached_limits
 from depalma.master.state.queries.waits import installing_text, storage_reason
 from depalma.master.state.queue.dependencies import waiting_for
-from depalma.master.state.queue.eligibility import misfit, room_of_gang
+from depalma.master.state.queue.eligibility import fit_now, misfit, room_of_gang
 from depalma.master.state.queue.gangs import ending_line, gang_line
-from depalma.master.state.queue.gpus import shortage
 from depalma.master.state.queue.resource_requests import (
-    GPUS,
-    MEMORY,
-    ResourceRequest,
-    described,
-    figure_of,
     gpu_share,
     needs_of_host,
 )
@@ -222,9 +217,8 @@ def _gang_room(state: ClusterState, job: Job) -> str:
 def _fit(state: ClusterState, job: Job, host: Host) -> str:
     """Returns a line that says, for each of the job's alternatives, whether the host has room or what it lacks."""
     lent = state.nested.lent_slots(state.jobs, host)
-    if not job.request.alternatives:
-        return fit_of(job.request, host, lent)
-    first, *others = (fit_of(each, host, lent) for each in job.request.variants)
+    fits = [(each, fit_now(each, host, host.slots + lent)) for each in job.request.variants]
+    first, *others = (fit_text(fit, request, host, lent) for request, fit in fits)
     return "; ".join([first, *(f"alternative {number}: {words}" for number, words in enumerate(others, 1))])
 
 
@@ -232,48 +226,6 @@ def _lag(host: Host, quotes: Quotes) -> str:
     """Returns a clause on why a host was kicked out, which may quote a command of the code log; empty if it was not."""
     is_told = quotes.code_log and host.shown_state == "kicked"
     return f" ({host.lag.reason})" if is_told and host.lag is not None else ""
-
-
-def fit_of(request: ResourceRequest, host: Host, lent: float) -> str:
-    """Returns a line that says whether a task can start on the host, or why not. `lent` slots count as free."""
-    problem = misfit(request, host, host.slots)
-    if problem:
-        return problem
-    free = host.slots - host.used + lent
-    weight = request.slots
-    own = [worker for worker in host.workers.values() if worker.pool == request.pool and worker.is_idle]
-    for name, number in () if own else request.needs:
-        if host.free(request, name, host.taken) < number:
-            return f"fits, but {_shortage(request, host, name)}{_kept(host, name)}"
-    cpus_are = "1 CPU is" if host.slots == 1 else f"{host.slots} CPUs are"
-    if free >= weight and request.environment and request.environment not in host.environments:
-        verb = "is installing" if request.environment in host.installing else "has yet to install"
-        return f"fits, but {verb} the job's environment"
-    if free >= weight:
-        return f"fits, {free:g} of {cpus_are} free"
-    needed = f", a task needs {weight:g}" if weight != 1 else ""
-    return f"fits, but {min(host.used - lent, host.slots):g} of {cpus_are} taken{needed}"
-
-
-def _shortage(request: ResourceRequest, host: Host, name: str) -> str:
-    """Returns in words how much of a resource is taken, of which a task needs more than is left."""
-    if name == GPUS:
-        if host.gpu_fit(request).choose(host.taken) is None or not host.unified_gpus(host.taken):
-            return shortage(host.gpu_fit(request), host.taken, host.cards, request.cards)
-        name = MEMORY
-    needed = host.memory_for(request, host.taken) if name == MEMORY else dict(request.needs)[name]
-    has = host.capacity(name)
-    taken = has - host.free(request, name, host.taken)
-    is_shared = name == MEMORY and host.unified_gpus(host.taken)
-    part = f"{figure_of(name, min(taken, has) if is_shared else taken)} of {described(name, has)}"
-    return f"{part}{', which its GPU shares,' if is_shared else ''} are taken, a task needs {figure_of(name, needed)}"
-
-
-def _kept(host: Host, need: str) -> str:
-    """Returns a clause that names the jobs whose kept workers hold the resource `need` on the host; empty
-    if none do."""
-    jobs = sorted({worker.job for worker in host.workers.values() if need in dict(worker.needs)})
-    return f"; workers of job {', '.join(map(str, jobs))} keep theirs between calls" if jobs else ""
 
 
 def _history_lines(job: Job, index: int, quotes: Quotes) -> list[str]:

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.hosts import Host
 from depalma.master.state.jobs import Job
+from depalma.master.state.queries.fit_texts import fit_text
 from depalma.master.state.queries.never_starts import never_warning
 from depalma.master.state.queries.obstacles import public_reason
 from depalma.master.state.queries.placement_reasons import waiting_reason
@@ -17,7 +18,7 @@ from depalma.master.state.queries.queue_position import jobs_ahead, reached_limi
 from depalma.master.state.queries.views import job_reason
 from depalma.master.state.queries.waits import installing_text
 from depalma.master.state.queue.dependencies import waiting_for
-from depalma.master.state.queue.eligibility import misfit, suits, tasks_beside
+from depalma.master.state.queue.eligibility import fit_now, lasting_misfits, misfit, tasks_beside
 from depalma.master.state.queue.quotas import SLOTS, amount, holders_of, in_words
 from depalma.master.state.queue.resource_requests import GPUS, ResourceRequest
 from depalma.master.state.steps import Steps
@@ -138,7 +139,7 @@ def _by_hosts(state: ClusterState, job: Job, withheld: Mapping[str, str]) -> Ste
     room, unusable, size = 0, "", job.request.gang or 1
     for host in list(state.hosts.values()):
         fitting = [request for request in job.request.variants if not misfit(request, host, host.slots)]
-        if not fitting and not unusable and (suits(job.request, host) or host.facts is None):
+        if not fitting and not unusable and any(not lasting_misfits(each, host) for each in job.request.variants):
             unusable = _why_unusable(job.request, host)
         for request in fitting:
             used = host.used - state.nested.lent_slots(state.jobs, host)
@@ -174,7 +175,7 @@ def _by_hosts(state: ClusterState, job: Job, withheld: Mapping[str, str]) -> Ste
 def _why_unusable(request: ResourceRequest, host: Host) -> str:
     """Returns a clause on why a host of the right kind cannot take the request now."""
     if host.takes_work:
-        return f"{host.name}: {misfit(request, host, host.slots)}"
+        return f"{host.name}: {fit_text(fit_now(request, host, host.slots), request, host)}"
     text = f"{host.name} is {_HOST_STATES.get(host.shown_state, host.shown_state)}"
     return f"{text} ({public_reason(host)})" if public_reason(host) else text
 

@@ -1,60 +1,103 @@
 """Decides which hosts may run which tasks. [pure]
 
-The same `misfit` decides where a task goes and is what `why -v` prints, so the two cannot disagree.
+The conditions stand only in `misfit`. The dispatcher, the state's refusals, the forecast and `why` all ask it, and
+`queries/fit_texts.py` puts its answer into words.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from typing import Literal
 
 from depalma.master.state.hosts import Host
 from depalma.master.state.queue.label_constraints import broken
 from depalma.master.state.queue.resource_requests import ResourceRequest
-from depalma.model.machines.hosts import NO_SANDBOX, NO_SEAL
 from depalma.model.software.environments import is_image
-from depalma.model.text.amounts import counted
+
+#: Why a host could not run a task even if nothing else ran there.
+Misfit = Literal[
+    "host", "directory", "group", "label", "sandbox", "seal", "python", "state", "release", "namespaces", "code",
+    "slots", "needs",
+]  # fmt: skip
+#: Whether a task can start on a host now ("free"), or why not.
+Fit = Misfit | Literal["taken", "busy", "environment", "free"]
+
+#: The versions of a host's Python and of its agent.
+SOFTWARE: frozenset[Misfit] = frozenset(("python", "release"))
+#: These say nothing of a host's kind and size, so a job may wait for them to change.
+PASSING: frozenset[Misfit] = frozenset((*SOFTWARE, "state", "namespaces", "code"))
+_SIZE: frozenset[Misfit] = frozenset(("slots", "needs"))
 
 
-def misfit(request: ResourceRequest, host: Host, slots: float, *, any_software: bool = False) -> str:
-    """Returns why the host, as it is now, cannot run tasks with this request; empty if it can.
+def misfit(
+    request: ResourceRequest, host: Host, slots: float, ignored: frozenset[Misfit] = frozenset()
+) -> Misfit | None:
+    """Returns the first cause, other than those `ignored`, for which the host cannot run tasks with this request.
 
-    What runs there is ignored: the request is compared with the empty host, which has `slots` slots.
-    `any_software` ignores the versions of its Python and of its agent.
+    What runs there does not count: the request is compared with the empty host, which has `slots` slots. The
+    dispatcher asks this often, so it makes no text.
     """
-    if request.on_host and request.on_host != host.name:
-        return f"the job wants host {request.on_host}"
-    if request.sharing_hosts and host.name not in request.sharing_hosts:
-        return "does not share the job's directory"
-    if request.group and request.group not in host.groups:
-        return f"not in group {request.group}"
-    if request.labels and (wrong := broken(request.labels, host.labels)):
-        return wrong
-    if request.is_personal and host.refuses_personal_jobs:
-        return NO_SANDBOX
-    if host.cannot_seal(request):
-        return NO_SEAL
-    if request.python and not any_software and host.facts is not None and host.facts.python != request.python:
-        return f"runs Python {host.facts.python}, the job needs {request.python}"
-    if host.state != "up":
-        return f"{host.state}: {host.reason}" if host.reason else host.state
-    if host.state == "up" and host.lag is not None and host.lag.kicked:
-        return f"kicked out, as it is behind the code log{_stuck(host)}"
-    if not host.takes_work:
-        return f"{host.shown_state}: {host.shown_reason}"
-    if host.is_outdated and not any_software:
-        return host.upgrade_advice
-    if request.environment and not can_install(request, host):
-        return "denies user namespaces, which images need (see: depalmactl doctor)"
-    if host.code_index < request.code_index:
-        return f"has code index {host.code_index}, the job needs {request.code_index}{_stuck(host)}"
-    if slots < request.slots:
-        return f"offers {counted(slots, 'CPU')}, a task needs {request.slots:g}"
-    return host.lacks(request) if request.needs else ""
+    if request.on_host and request.on_host != host.name and "host" not in ignored:
+        return "host"
+    if request.sharing_hosts and host.name not in request.sharing_hosts and "directory" not in ignored:
+        return "directory"
+    if request.group and request.group not in host.groups and "group" not in ignored:
+        return "group"
+    if request.labels and "label" not in ignored and broken(request.labels, host.labels):
+        return "label"
+    if request.is_personal and "sandbox" not in ignored and host.refuses_personal_jobs:
+        return "sandbox"
+    if request.needs_landlock and "seal" not in ignored and host.cannot_seal:
+        return "seal"
+    if request.python and "python" not in ignored and host.facts is not None and host.facts.python != request.python:
+        return "python"
+    if "state" not in ignored and not host.takes_work:
+        return "state"
+    if "release" not in ignored and host.is_outdated:
+        return "release"
+    if request.environment and "namespaces" not in ignored and not can_install(request, host):
+        return "namespaces"
+    if host.code_index < request.code_index and "code" not in ignored:
+        return "code"
+    if slots < request.slots and "slots" not in ignored:
+        return "slots"
+    if request.needs and "needs" not in ignored and not host.has_room(request, {}):
+        return "needs"
+    return None
 
 
-def _stuck(host: Host) -> str:
-    """Returns a clause on the entry of the code log that a host does not get past; empty if it is not known to lag."""
-    return f"; it is stuck at entry {host.code_index + 1} (see: depalmactl code status)" if host.lag is not None else ""
+def lasting_misfits(request: ResourceRequest, host: Host) -> list[Misfit]:
+    """Returns all causes for which the host cannot run the request, except those that are `PASSING`.
+
+    If its agent has never connected, its size is not known and does not count.
+    """
+    found: list[Misfit] = []
+    ignored = PASSING | _SIZE if host.facts is None else PASSING
+    while cause := misfit(request, host, host.slots, ignored):
+        found.append(cause)
+        ignored |= {cause}
+    return found
+
+
+def suits(request: ResourceRequest, host: Host) -> bool:
+    """Returns whether the host is of the kind and size that any alternative asks for, whatever its state is now."""
+    return any(not misfit(each, host, host.slots, PASSING) for each in request.variants)
+
+
+def fit_now(request: ResourceRequest, host: Host, slots: float) -> Fit:
+    """Returns whether a task can start beside what runs on the host, of which tasks may now use `slots` slots."""
+    if cause := misfit(request, host, host.slots):
+        return cause
+    if not host.has_room(request, host.taken) and not _has_idle_worker(request, host):
+        return "taken"
+    if host.used and slots - host.used < request.slots:
+        return "busy"
+    return "free" if may_start(request, host, host.slots) else "environment"
+
+
+def _has_idle_worker(request: ResourceRequest, host: Host) -> bool:
+    """Returns whether a kept worker, which has its memory and GPUs already, could run a task with the request."""
+    return any(worker.pool == request.pool and worker.is_idle for worker in host.workers.values())
 
 
 def can_install(request: ResourceRequest, host: Host) -> bool:
@@ -78,18 +121,6 @@ def no_host_has_python(request: ResourceRequest, hosts: Iterable[Host]) -> bool:
     """
     return bool(request.python) and not any(
         host.facts is not None and host.facts.python == request.python and suits(request, host) for host in hosts
-    )
-
-
-def suits(request: ResourceRequest, host: Host) -> bool:
-    """Returns whether the host is of the kind and size that the request asks for, whatever its state is now."""
-    return (
-        request.allows(host.name)
-        and (not request.group or request.group in host.groups)
-        and not broken(request.labels, host.labels)
-        and not (request.is_personal and host.refuses_personal_jobs)
-        and not host.cannot_seal(request)
-        and any(host.slots >= each.slots and not host.lacks(each) for each in request.variants)
     )
 
 

@@ -67,13 +67,10 @@ def holds(rule: LabelConstraint, labels: Mapping[str, str]) -> bool:
 
 
 def broken(rules: Iterable[str], labels: Mapping[str, str]) -> str:
-    """Returns a message about the first rule that a host with these labels violates; empty if it meets all."""
+    """Returns the first rule that a host with these labels violates; empty if it meets all."""
     for text in rules:
-        rule = rule_of(text)
-        if not holds(rule, labels):
-            value = labels.get(rule.key)
-            is_what = "has no label " + rule.key if value is None else f"its label is {rule.key}={value}"
-            return f"{is_what}, the job wants {text.strip()}"
+        if not holds(rule_of(text), labels):
+            return text
     return ""
 
 

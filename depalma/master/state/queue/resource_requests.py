@@ -60,10 +60,6 @@ class ResourceRequest(NamedTuple):
     is_personal: bool = False  #: a personal token has submitted the job, so its tasks run in their user's sandbox
     needs_landlock: bool = False  #: its tasks are sealed, and not by the mounts of an image
 
-    def allows(self, host: str) -> bool:
-        """Returns whether tasks may run on a host of this name."""
-        return self.on_host in ("", host) and (not self.sharing_hosts or host in self.sharing_hosts)
-
     @property
     def variants(self) -> tuple[ResourceRequest, ...]:
         """Returns this request and its alternatives, the preferred one first."""
