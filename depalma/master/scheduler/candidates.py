@@ -223,12 +223,18 @@ class Reservation:
         return host.free(self.request, GPUS, taken) >= parts * self.tasks
 
 
+def reduced_slots(hosts: Mapping[str, HostOffer]) -> dict[str, int]:
+    """Returns the slots that tasks may use on each host where other programs leave them fewer than it has."""
+    least_share = least(host.foreign for host in hosts.values())
+    usable = {name: allowed(host.slots, host.foreign, least_share) for name, host in hosts.items()}
+    return {name: slots for name, slots in usable.items() if slots < hosts[name].slots}
+
+
 def busy_lines(hosts: Mapping[str, HostOffer]) -> Iterator[str]:
     """Yields a line for each host whose slots or GPUs are reduced because other programs use them."""
-    least_share = least(host.foreign for host in hosts.values())
+    reduced = reduced_slots(hosts)
     for name, host in sorted(hosts.items()):
-        slots = allowed(host.slots, host.foreign, least_share)
-        if slots < host.slots:
+        if slots := reduced.get(name):
             yield f"{name}: something else uses {host.foreign:.0%} of its CPUs, so {slots} of {host.slots} slots"
         if gpus := host.closed_gpus({}):
             yield f"{name}: something else uses GPU {', '.join(map(str, gpus))}"

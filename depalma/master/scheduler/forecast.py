@@ -58,18 +58,11 @@ class Forecast(Struct, frozen=True):
     at: float | None
     why: str
 
-
-def start_lines(
-    state: ClusterState, hosts: Mapping[str, HostOffer], mean_s: Mapping[int, float], job: Job, now: float
-) -> Iterator[str]:
-    """Yields a line with the estimated start of a queued job that has no running task; nothing for other jobs."""
-    if job.running or not job.queued or job.held or job.suspension is not None:
-        return
-    found = Forecaster(state, hosts, mean_s, now).start(job)
-    if found.at is None:
-        yield f"nobody can say when it starts: {found.why}"
-    else:
-        yield f"starts about {moment(found.at)}: {found.why}"
+    def line(self) -> str:
+        """Returns it as a line of `why -v`."""
+        if self.at is None:
+            return f"nobody can say when it starts: {self.why}"
+        return f"starts about {moment(self.at)}: {self.why}"
 
 
 class Forecaster:

@@ -16,7 +16,7 @@ from depalma.master.state.commands import CancelJobs, SubmitJob
 from depalma.model import JobSpec, Payload
 
 if TYPE_CHECKING:
-    from conftest import Bench  # type: ignore[import-not-found]
+    from conftest import Agent, Bench  # type: ignore[import-not-found]
 
 COMMAND = {"kind": "command", "argv": ["make", "-j2"]}
 
@@ -310,3 +310,22 @@ async def test_explain_says_why_a_job_waits(bench: Bench) -> None:
     assert lines
     assert all(isinstance(line, str) and line for line in lines)
     assert (await bench.get(f"/v1/tasks/{job}.0/explain"))["lines"]
+
+
+async def test_explain_has_the_forecast_of_why(bench: Bench, agent: Agent) -> None:
+    """But none for a job that runs or is held."""
+
+    async def forecasts(job: int) -> list[str]:
+        return [line for line in (await bench.get(f"/v1/jobs/{job}/explain"))["lines"] if "starts" in line]
+
+    job = bench.submit(count=2)
+    (line,) = await forecasts(job)
+    assert line.startswith("starts about ")
+    bench.assign(job, 0)
+    assert await forecasts(job) == await forecasts(bench.submit(hold=True)) == []
+    for _ in range(5):
+        bench.finish(job, 0, outcome="returned")
+        bench.assign(job, 0)
+    bench.finish(job, 0, outcome="returned")
+    assert (await bench.get(f"/v1/jobs/{job}/why"))["forecast"] == "it keeps coming back to the queue"
+    assert await forecasts(job) == ["nobody can say when it starts: it keeps coming back to the queue"]

@@ -11,9 +11,8 @@ import pytest
 from depalma import __version__
 from depalma.master.leader.dry_run import trial
 from depalma.master.scheduler.dispatcher import HostOffer, parts, plan
-from depalma.master.scheduler.forecast import CapacityTimeline, level, start_lines
+from depalma.master.scheduler.forecast import CapacityTimeline, Forecaster, level
 from depalma.master.state import commands as c
-from depalma.master.state.commands import HoldJobs
 from depalma.master.state.machine import ClusterStateMachine, digest_of
 from depalma.model import Dependency, HostFacts, JobSpec, Report
 from depalma.model.api.cluster_views import TrialView
@@ -249,26 +248,19 @@ def test_it_waits_for_jobs() -> None:
 
 
 def test_in_words() -> None:
-    """Of a job of which nothing runs yet."""
-
-    def lines(job: int) -> list[str]:
+    def line(job: int) -> str:
         state = lab.machine.state
-        return list(start_lines(state, lab.rooms, lab.known, state.jobs[job], lab.now))
+        return Forecaster(state, lab.rooms, lab.known, lab.now).start(state.jobs[job]).line()
 
     lab = Lab()
     runs = lab.submit(30.0, 4)
     waits = lab.submit(30.0)
     lab.pass_time(20.0)
-    assert lines(runs) == []
-    assert lines(waits) == [
-        f"nobody can say when it starts: no task of job {runs} has ended yet, and there is no time limit"
-    ]
+    unknown = f"no task of job {runs} has ended yet, and there is no time limit"
+    assert line(waits) == f"nobody can say when it starts: {unknown}"
     lab.known = {runs: 30.0}
-    assert lines(waits) == [
-        "starts about 1970-01-01 00:00:40 UTC: nothing that waits comes before it; by how long tasks have taken"
-    ]
-    lab.do(HoldJobs("", (waits,), lab.now, ""))
-    assert lines(waits) == []
+    known = "nothing that waits comes before it; by how long tasks have taken"
+    assert line(waits) == f"starts about 1970-01-01 00:00:40 UTC: {known}"
 
 
 def one(seed: int) -> float:

@@ -14,13 +14,12 @@ from depalma.master.api.job_pinning import with_pinned_image, with_settled_direc
 from depalma.master.api.permissions import check_job, permitted_spec
 from depalma.master.api.problems import Problem, bad_field, shown
 from depalma.master.api.request_parsing import BodyDecoder, idempotency_key, integer, query_choice, query_wait_s
-from depalma.master.api.reuse_forecasts import forecasts, reuse_lines
+from depalma.master.api.reuse_forecasts import forecasts
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
-from depalma.master.api.routes.archived_jobs import ForgottenJob, archive_line, archived_view, or_archived
+from depalma.master.api.routes.archived_jobs import ForgottenJob, archived_view, or_archived
 from depalma.master.api.routes.storage import hosted_blobs_of
 from depalma.master.api.schemas import (
     Empty,
-    Explanation,
     JobCreated,
     TasksAdded,
     TasksToAdd,
@@ -34,16 +33,10 @@ from depalma.master.api.views.lifetimes import find_lifetimes
 from depalma.master.leader.dry_run import trial_in_steps
 from depalma.master.leader.shared_directories import choose_directory
 from depalma.master.leader.task_failures import with_failures
-from depalma.master.scheduler.candidates import busy_lines
-from depalma.master.scheduler.forecast import start_lines
-from depalma.master.scheduler.preemption import ending_lines
 from depalma.master.state.commands import AddTasks, CloseJob, SubmitJob
 from depalma.master.state.handlers.readers import readers_problem
 from depalma.master.state.jobs import Job
-from depalma.master.state.queries.deadlocks import deadlock_of
-from depalma.master.state.queries.explanation import why as explain_waiting
 from depalma.master.state.queries.never_starts import never_warnings
-from depalma.master.state.queries.placement_reasons import explain
 from depalma.master.state.queries.views import job_view
 from depalma.master.state.queue.dependencies import jobs_after_problem
 from depalma.master.state.steps import at_once
@@ -274,29 +267,6 @@ async def end_workers(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, WorkersEnded(lines, has_killed))
 
 
-async def why(api: Api, request: web.Request) -> web.StreamResponse:
-    """Explains the state of a job: what it waits for, or how it ended."""
-    job = find_job(api, request.match_info["job"])
-    quotes = api.caller.quotes(job)
-    lines = explain_waiting(api.state, job, None, quotes)
-    services = api.services
-    if (capacity := services.free_capacity()) and job.queued and not job.is_final:  # what only the leader knows
-        lines += busy_lines(capacity) if job.ready else ()
-        lines[2:2] = start_lines(api.state, capacity, services.rates.mean_s, job, now())
-    if job.queued and (paused := services.sessions.review.pause_reason(job.id, quotes)):
-        lines.insert(1, paused)
-    lines[1:1] = ending_lines(api.state, job, None, services.sessions.why_ending)
-    deadlock = deadlock_of(api.state, job)
-    reuse = await reuse_lines(api, job)
-    return api.reply(request, Explanation([*reuse, *lines], deadlock, reuse))
-
-
-async def why_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
-    """Explains how a forgotten job ended."""
-    lines = explain(api.state, job, None, api.caller.quotes(job))
-    return api.reply(request, Explanation([*lines, archive_line(api, job)]))
-
-
 ROUTES = (
     Route("POST", "/v1/jobs", Permission.SUBMIT, submit, Mode.WRITE, "Submit a job", body=_SPEC, returns=JobCreated,
           status=201),
@@ -312,6 +282,4 @@ ROUTES = (
           "Close an open job: it gets no more tasks", returns=Empty),
     Route("POST", "/v1/jobs/{job}/end-workers", Permission.CONTROL, end_workers, Mode.WRITE,
           "Wait until the workers of an executor or a client have exited", body=_END_WORKERS, returns=WorkersEnded),
-    Route("GET", "/v1/jobs/{job}/explain", Permission.VIEW, or_archived(why, why_archived), Mode.READ,
-          "Explain the state of a job", query=READ_QUERY, returns=Explanation),
 )  # fmt: skip

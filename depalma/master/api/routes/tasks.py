@@ -14,21 +14,17 @@ from depalma.master.api.blob_download import send_file
 from depalma.master.api.context import Api, now
 from depalma.master.api.problems import Problem, bad_field, shown
 from depalma.master.api.request_parsing import integer, query_choice, query_integer, query_wait_s
-from depalma.master.api.reuse_forecasts import reuse_lines
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
-from depalma.master.api.routes.archived_jobs import archive_line, or_archived, output_gone, result_gone
+from depalma.master.api.routes.archived_jobs import or_archived, output_gone, result_gone
 from depalma.master.api.routes.job_listing import MAX_PAGE, STATES
 from depalma.master.api.routes.jobs import find_job
-from depalma.master.api.schemas import Lines, TaskList
+from depalma.master.api.schemas import TaskList
 from depalma.master.blobs.service import UnknownBlob
 from depalma.master.leader.job_outputs import Names, names_of
 from depalma.master.leader.task_failures import with_failures
-from depalma.master.scheduler.preemption import ending_lines
 from depalma.master.state.commands import RecomputeResult
 from depalma.master.state.handlers.lost_results import is_on_host_only
 from depalma.master.state.jobs import Job
-from depalma.master.state.queries.explanation import why as explain_waiting
-from depalma.master.state.queries.placement_reasons import explain
 from depalma.master.state.queries.views import task_view, task_views
 from depalma.master.state.steps import listed
 from depalma.model import TaskState, TaskView
@@ -40,10 +36,10 @@ def find_task(api: Api, text: str) -> tuple[Job, int]:
     if not dot:
         raise Problem("bad_field", f"task: {shown(text)} given; allowed: JOB.INDEX, like 42.7")
     job = find_job(api, job_text)
-    return job, _index(job, text)
+    return job, task_index(job, text)
 
 
-def _index(job: Job, text: str) -> int:
+def task_index(job: Job, text: str) -> int:
     """Returns the task index in a text like `42.7`, if the job has that task."""
     index = integer(text.rpartition(".")[2], "task")
     if not job.has(index):
@@ -119,22 +115,8 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
 async def show_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     """Shows a task of a forgotten job."""
     return api.reply(
-        request, task_view(api.state, job, _index(job, request.match_info["task"]), api.caller.quotes(job))
+        request, task_view(api.state, job, task_index(job, request.match_info["task"]), api.caller.quotes(job))
     )
-
-
-async def why(api: Api, request: web.Request) -> web.StreamResponse:
-    """Explains the state of a task: what it waits for, or how it ended."""
-    job, index = find_task(api, request.match_info["task"])
-    lines = explain_waiting(api.state, job, index, api.caller.quotes(job))
-    lines[1:1] = ending_lines(api.state, job, index, api.services.sessions.why_ending)
-    return api.reply(request, Lines([*await reuse_lines(api, job, index), *lines]))
-
-
-async def why_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
-    """Explains how a task of a forgotten job ended."""
-    lines = explain(api.state, job, _index(job, request.match_info["task"]), api.caller.quotes(job))
-    return api.reply(request, Lines([*lines, archive_line(api, job)]))
 
 
 async def result(api: Api, request: web.Request) -> web.StreamResponse:
@@ -169,12 +151,12 @@ async def result(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def no_result(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     """Reports that the result was deleted with its job."""
-    raise result_gone(api, f"task {job.id}.{_index(job, request.match_info['task'])}", job)
+    raise result_gone(api, f"task {job.id}.{task_index(job, request.match_info['task'])}", job)
 
 
 async def no_logs(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     """Reports that the output was deleted with its job."""
-    raise output_gone(api, f"task {job.id}.{_index(job, request.match_info['task'])}", job)
+    raise output_gone(api, f"task {job.id}.{task_index(job, request.match_info['task'])}", job)
 
 
 _LIST_QUERY = READ_QUERY | {"state", "after", "limit"}
@@ -184,8 +166,6 @@ ROUTES = (
           "List tasks of a job, by index", query=_LIST_QUERY, returns=TaskList),
     Route("GET", "/v1/tasks/{task}", Permission.VIEW, or_archived(show, show_archived), Mode.READ,
           "Show a task, or wait for its end", query=READ_QUERY | {"until"}, returns=TaskView),
-    Route("GET", "/v1/tasks/{task}/explain", Permission.VIEW, or_archived(why, why_archived), Mode.READ,
-          "Explain the state of a task", query=READ_QUERY, returns=Lines),
     Route("GET", "/v1/tasks/{task}/result", Permission.OUTPUT, or_archived(result, no_result), Mode.READ,
           "Read the result bytes of a task", query=READ_QUERY, other_statuses=(206, 304)),
 )  # fmt: skip

@@ -20,7 +20,7 @@ from depalma.errors import ArchiveError
 from depalma.master.api.command_copies import has_quoted_places
 from depalma.master.api.context import Api, now
 from depalma.master.api.views.caches import CACHES, dependencies_of
-from depalma.master.scheduler import foreign_load
+from depalma.master.scheduler.candidates import reduced_slots
 from depalma.master.state.jobs import Job
 from depalma.master.state.queries.progress import current_use, job_warnings, time_left_s, warned_tasks
 from depalma.master.state.queries.verdict import Verdict, is_fetching_data, repeated_returns, verdict_of
@@ -149,10 +149,16 @@ async def find_verdict(api: Api, job: Job) -> Verdict:
     return await in_slices(verdict_of(api.state, job, _withheld_hosts(api, job), missing_data, quotes, percent))
 
 
+def failing_hosts(api: Api, job: Job) -> dict[str, str]:
+    """Returns the hosts that get no task of the job because it has failed there, each with the reason."""
+    sessions = api.services.sessions
+    return sessions.review.pauses.hosts_of(job.id) | sessions.environments.failed_hosts(job.request.environment)
+
+
 def _withheld_hosts(api: Api, job: Job) -> dict[str, str]:
     """Returns the hosts that cannot take the job for a reason that only the leader knows, each with that reason."""
     offers = api.services.free_capacity()
-    least = foreign_load.least(offer.foreign for offer in offers.values())
+    reduced = reduced_slots(offers)
     withheld = {}
     for name, host in api.state.hosts.items():
         offer = offers.get(name)
@@ -161,11 +167,6 @@ def _withheld_hosts(api: Api, job: Job) -> dict[str, str]:
         elif (closed := offer.closed_gpus(host.taken)) and host.choose_gpus(job.request, host.taken, closed) is None:
             is_failing = any(each.check == "gpu" for each in api.services.sessions.health.problems_of(name))
             withheld[name] = "its GPUs fail" if is_failing else "other programs use its GPUs"
-        elif (
-            offer.foreign
-            and host.used
-            and foreign_load.allowed(offer.slots, offer.foreign, least) < host.used + job.request.slots
-        ):
+        elif name in reduced and host.used and reduced[name] < host.used + job.request.slots:
             withheld[name] = "other programs use its CPUs"
-    withheld |= api.services.sessions.environments.failed_hosts(job.request.environment)
-    return withheld | dict(api.services.sessions.review.pauses.hosts_of(job.id))
+    return withheld | failing_hosts(api, job)

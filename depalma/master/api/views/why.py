@@ -1,4 +1,4 @@
-"""/v1/queue and /v1/jobs/{job}/why: whose turn it is, why a job waits, and what other requests would change."""
+"""/v1/queue, `why` and `explain`: whose turn it is, why a job or task waits or has ended, and what would help."""
 
 from __future__ import annotations
 
@@ -15,21 +15,29 @@ from depalma.master.api.context import Api, now
 from depalma.master.api.permissions import permitted
 from depalma.master.api.problems import Problem
 from depalma.master.api.request_parsing import MAX_INTEGER, integer, quantity_fields
+from depalma.master.api.reuse_forecasts import reuse_lines
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
-from depalma.master.api.views.job_details import find_verdict
+from depalma.master.api.routes.archived_jobs import archive_line, or_archived
+from depalma.master.api.routes.jobs import find_job
+from depalma.master.api.routes.tasks import find_task, task_index
+from depalma.master.api.schemas import Explanation, Lines
+from depalma.master.api.views.job_details import failing_hosts, find_verdict
 from depalma.master.api.views.job_search import job_rows
 from depalma.master.api.views.parameters import PAGE_QUERY, number_of, page_of, text_of, with_job
-from depalma.master.scheduler import foreign_load
+from depalma.master.scheduler.candidates import busy_lines, reduced_slots
 from depalma.master.scheduler.forecast import Forecast, Forecaster
+from depalma.master.scheduler.preemption import ending_lines
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import SetJobs
 from depalma.master.state.handlers.job_changes import change_problem
 from depalma.master.state.handlers.validation import spec_problem
 from depalma.master.state.jobs import Job
+from depalma.master.state.queries.deadlocks import deadlock_of
 from depalma.master.state.queries.explanation import needs_text
+from depalma.master.state.queries.explanation import why as why_lines
 from depalma.master.state.queries.never_starts import never_warning
 from depalma.master.state.queries.obstacles import obstacles
-from depalma.master.state.queries.placement_reasons import waiting_reason
+from depalma.master.state.queries.placement_reasons import explain, waiting_reason
 from depalma.master.state.queries.progress import job_warnings
 from depalma.master.state.queries.queue_position import jobs_ahead, position_lines, queues_in_turn
 from depalma.master.state.queries.verdict import repeated_returns
@@ -142,29 +150,31 @@ def _outages(api: Api, job: Job) -> Iterator[Outage]:
                     yield outage
 
 
+def _forecast(api: Api, job: Job, tried: Job, at: float) -> Forecast:
+    """Estimates when the job starts if it asks for what `tried` does, by the state and by what the leader knows."""
+    if not job.queued:
+        return Forecast(None, "it has no task that waits")
+    if api.services.sessions.review.missing_data.reason(job.id):
+        return Forecast(None, "it starts when its data is back")
+    if repeated_returns(job):
+        return Forecast(None, "it keeps coming back to the queue")
+    failing = failing_hosts(api, job)
+    offers = {name: offer for name, offer in api.services.free_capacity().items() if name not in failing}
+    forecast = Forecaster(api.state, offers, api.services.rates.mean_s, at).start(tried)
+    if forecast.at is not None and forecast.at <= at and installing_text(api.state, job):
+        return Forecast(None, "it starts when its environment is installed")
+    return forecast
+
+
 @with_job
 async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     """Explains why a job waits and when it may start. With resources in the query, answers as if it asked for those."""
     changes = _changes(request)
     tried, state, at = _tried(job, changes), api.state, now()
-    waits, offers = job.queued > 0, api.services.free_capacity()
-    forecast = Forecast(None, "it has no task that waits")
-    review = api.services.sessions.review
-    failing = review.pauses.hosts_of(job.id) | api.services.sessions.environments.failed_hosts(job.request.environment)
-    offers = {name: offer for name, offer in offers.items() if name not in failing}
-    if waits and review.missing_data.reason(job.id):
-        forecast = Forecast(None, "it starts when its data is back")
-    elif waits and repeated_returns(job):
-        forecast = Forecast(None, "it keeps coming back to the queue")
-    elif waits:
-        forecast = Forecaster(state, offers, api.services.rates.mean_s, at).start(tried)
-        if forecast.at is not None and forecast.at <= at and installing_text(state, job):
-            forecast = Forecast(None, "it starts when its environment is installed")
+    waits, forecast = job.queued > 0, _forecast(api, job, tried, at)
+    review, failing = api.services.sessions.review, failing_hosts(api, job)
     ahead_total, ahead = jobs_ahead(state, job, tried, _AHEAD) if waits else (0, [])
-    least = foreign_load.least(offer.foreign for offer in offers.values())
-    reduced = {
-        name: foreign_load.allowed(each.slots, each.foreign, least) for name, each in offers.items() if each.foreign
-    }
+    reduced = reduced_slots(api.services.free_capacity())
     verdict, quotes = await find_verdict(api, tried), api.caller.quotes(job)
     answer = WhyWaiting(
         verdict=verdict.line,
@@ -192,9 +202,48 @@ async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     return api.reply(request, answer)
 
 
+async def _explanation(api: Api, job: Job, index: int | None) -> Explanation:
+    """Returns the lines about a job or one of its tasks: those of the state, and what only the leader knows."""
+    quotes, sessions = api.caller.quotes(job), api.services.sessions
+    lines = why_lines(api.state, job, index, quotes)
+    if index is None and job.queued:
+        offers = api.services.free_capacity()
+        lines += busy_lines(offers) if job.ready else ()
+        if offers and not (job.running or job.held or job.suspension is not None):
+            lines.insert(2, _forecast(api, job, job, now()).line())
+        if paused := sessions.review.pause_reason(job.id, quotes):
+            lines.insert(1, paused)
+    lines[1:1] = ending_lines(api.state, job, index, sessions.why_ending)
+    deadlock = deadlock_of(api.state, job) if index is None else ""
+    reuse = await reuse_lines(api, job, index)
+    return Explanation([*reuse, *lines], deadlock, reuse)
+
+
+async def explain_job(api: Api, request: web.Request) -> web.StreamResponse:
+    """Explains the state of a job: what it waits for, or how it ended."""
+    return api.reply(request, await _explanation(api, find_job(api, request.match_info["job"]), None))
+
+
+async def explain_task(api: Api, request: web.Request) -> web.StreamResponse:
+    """Explains the state of a task: what it waits for, or how it ended."""
+    explanation = await _explanation(api, *find_task(api, request.match_info["task"]))
+    return api.reply(request, Lines(explanation.lines))
+
+
+async def explain_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
+    """Explains how a forgotten job, or one of its tasks, ended."""
+    index = task_index(job, request.match_info["task"]) if "task" in request.match_info else None
+    lines = [*explain(api.state, job, index, api.caller.quotes(job)), archive_line(api, job)]
+    return api.reply(request, Explanation(lines) if index is None else Lines(lines))
+
+
 ROUTES = (
     Route("GET", "/v1/queue", Permission.VIEW, queue, Mode.READ, "List the waiting jobs in the order of their turn",
           query=PAGE_QUERY, returns=QueuePage),
     Route("GET", "/v1/jobs/{job}/why", Permission.VIEW, why, Mode.READ, "Say why a job waits, or try other requests",
           query=READ_QUERY | set(_WHAT_IF), returns=WhyWaiting),
+    Route("GET", "/v1/jobs/{job}/explain", Permission.VIEW, or_archived(explain_job, explain_archived), Mode.READ,
+          "Explain the state of a job", query=READ_QUERY, returns=Explanation),
+    Route("GET", "/v1/tasks/{task}/explain", Permission.VIEW, or_archived(explain_task, explain_archived), Mode.READ,
+          "Explain the state of a task", query=READ_QUERY, returns=Lines),
 )  # fmt: skip
