@@ -25,7 +25,7 @@ Fit = Misfit | Literal["taken", "busy", "environment", "free"]
 #: The versions of a host's Python and of its agent.
 SOFTWARE: frozenset[Misfit] = frozenset(("python", "release"))
 #: These say nothing of a host's kind and size, so a job may wait for them to change.
-PASSING: frozenset[Misfit] = frozenset((*SOFTWARE, "state", "namespaces", "code"))
+PASSING: frozenset[Misfit] = SOFTWARE | frozenset(("state", "namespaces", "code"))
 _SIZE: frozenset[Misfit] = frozenset(("slots", "needs"))
 
 
