@@ -42,13 +42,13 @@ def sender(directory: Path, hub: Path) -> str:
 
 
 def a_requirement(home: Path) -> str:
-    """Returns a line that the hosts can install without an index."""
+    """Returns requirements that need no index."""
     with zipfile.ZipFile(home / "tiny-1-py3-none-any.whl", "w") as wheel:
         wheel.writestr("tiny.py", "")
         wheel.writestr("tiny-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: tiny\nVersion: 1\n")
         wheel.writestr("tiny-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
         wheel.writestr("tiny-1.dist-info/RECORD", "")
-    return f"--no-index\n--find-links /home/{USER}\ntiny\n"
+    return f"--no-index\n--find-links {home}\ntiny\n"
 
 
 def test_from_a_stock_system_to_stock_systems(tmp_path: Path) -> None:

@@ -15,8 +15,10 @@ import pytest
 from depalma.common.files.archive import pack
 from depalma.model import JobSpec, Report
 from depalma.model.protocols.agents import Assignment, CodeAcknowledged
-from depalma.model.software.code_tree import CodeEntry, code_tree_at, command_digest, sign, tree_digest
+from depalma.model.software.code_tree import CodeEntry, CodeLock, code_tree_at, command_digest, sign, tree_digest
+from depalma.model.software.projects import Environment
 from tests.support.fake_leader import TOKEN, AgentProcess, FakeLeader, wait_until
+from tests.support.package_server import lock_of, serving
 
 
 @pytest.fixture(scope="module")
@@ -264,6 +266,29 @@ async def test_requirements_make_an_environment(leader: FakeLeader, agent: Agent
 
 
 @pytest.mark.long
+async def test_a_lock_holds_for_its_python_and_its_files_go_with_its_environment(
+    leader: FakeLeader, agent: AgentProcess, tmp_path: Path
+) -> None:
+    """A host with another Python resolves the requirements itself. The agent's packages stay visible."""
+    wheel(tmp_path, "tinydep", "2.0", {"tinydep.py": "VERSION = '2.0'\n"})
+    mine = module(tmp_path, "mine", "def f():\n    import aiohttp, tinydep\n    return tinydep.VERSION\n")
+    added = entry(leader, 1, mine, f"--no-index\n--find-links {tmp_path}\ntinydep\n")
+    python, environments = f"3.{sys.version_info.minor}", agent.root / "code/envs"
+    with serving() as server:
+        environment = Environment(python=python, pylock=lock_of(server.wheel("tinydep", "1.0")))
+        lock = CodeLock((added.requirements,), python, leader.put(msgspec.json.encode(environment)))
+        await leader.code(msgspec.structs.replace(added, lock=lock), command(2, "python", "-m", "tinydep"))
+        await reached(leader, 2, for_s=120.0)
+    assert list(environments.glob("*/lib/*/site-packages/__pycache__/tinydep.*")), "sandboxes cannot compile it"
+    assert list(environments.glob("files/*/tinydep-1.0-*"))
+
+    await leader.code(msgspec.structs.replace(added, index=3, lock=msgspec.structs.replace(lock, python="3.9")))
+    await reached(leader, 3, for_s=120.0)
+    assert await value_of(leader, 1, "mine:f", 3) == "2.0"
+    await wait_until(lambda: not list(environments.glob("files/*/tinydep-1.0-*")), "the end of the unused wheel")
+
+
+@pytest.mark.long
 async def test_requirements_that_cannot_be_had_are_a_problem_of_the_host(
     leader: FakeLeader, agent: AgentProcess, tmp_path: Path
 ) -> None:
@@ -275,7 +300,7 @@ async def test_requirements_that_cannot_be_had_are_a_problem_of_the_host(
     await wait_until(lambda: leader.problems, "the problem", for_s=120.0)
 
     assert leader.problems[0].index == 2
-    assert "cannot be installed: exit code 1" in leader.problems[0].reason
+    assert "cannot be installed" in leader.problems[0].reason
     assert "nosuchdep" in leader.problems[0].reason  # the installer's own words
     assert [said.index for said in leader.acknowledged] == [1]
     assert await value_of(leader, 1, "m:f", 1) == 1

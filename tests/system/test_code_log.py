@@ -6,6 +6,7 @@ import hashlib
 import random
 import shutil
 import signal
+import socket
 import threading
 import time
 from collections.abc import Callable
@@ -15,11 +16,14 @@ from typing import Any
 
 import pytest
 
-from depalma import Client, LocalCluster
+from depalma import BadRequirements, Client, LocalCluster
+from depalma.agent.directory.agent_directory import remove_recursively
+from depalma.client.routes.blobs import put
 from depalma.client.transfers import code_log
 from depalma.common.files.archive import pack
 from depalma.model import HostView, TaskView
 from depalma.model.software.code_tree import CodeEntry, code_tree_at, tree_digest
+from tests.support.user_projects import library, make_wheel, package_index, uv_variables, write
 
 Fresh = Callable[..., LocalCluster]
 WaitUntil = Callable[..., Any]
@@ -300,8 +304,10 @@ def test_a_rollback_withdraws_whatever_blocks_the_hosts(
         roll_back(good)
         wait_until(lambda: not Path(f"/proc/{hanging}").exists())
 
-        (tmp_path / "needs.txt").write_text("click==1\nclick==2\n")
-        needy = client.add_code(package.path, requirements=tmp_path / "needs.txt", timeout_s=0).index
+        needs = b"--no-index\nclick==1\nclick==2\n"  # Only HTTP can add requirements that are not locked.
+        client._run(put(digest := hashlib.sha256(needs).hexdigest(), needs))
+        body = {"name": "pkg", "kind": "folder", "digest": entry(good)["digest"], "size_bytes": 0}
+        needy = client.post("/v1/code", body | {"requirements": digest})["index"]
         wait_until(lambda: "cannot be installed" in entry(needy)["lagging"].get("h1", ""))
         roll_back(good)
 
@@ -315,6 +321,56 @@ def test_a_rollback_withdraws_whatever_blocks_the_hosts(
         cluster.restart("h2")
         assert client.command(["sh", "-c", LOOK], on_host="h2").wait(60).logs().strip() == package.seen()
         assert ran.read_text() == "\n\n"
+
+
+# ---------------------------------------------------------------- requirements
+
+
+@pytest.mark.timeout(400)
+def test_locked_requirements_reach_a_host_without_an_index(
+    fresh_cluster: Fresh, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """All entries share one lock, which a new release does not change, and which outlasts the index."""
+    modules = {"one.py": "", "two.py": "", "one.txt": "pie\ndough", "two.txt": "apple<2", "bad.txt": "apple<1"}
+    write(tmp_path, modules)
+    monkeypatch.chdir(tmp_path)
+    program = "import apple, dough, pie, aiohttp, one; print(apple.VERSION)"  # aiohttp is the agent's.
+
+    def apple_on(host: str) -> str:
+        return client.command(["python", "-c", program], on_host=host).wait(100).logs().strip()
+
+    with socket.socket() as dead_proxy, package_index(tmp_path / "index") as index:
+        for name, value in uv_variables(index, tmp_path / "cache").items():
+            monkeypatch.setenv(name, value)
+        cluster = fresh_cluster(masters=1, agents=2, settings={"lease_s": 60})
+        cluster.kill("h2", signal.SIGTERM)
+        with monkeypatch.context() as of_h2:
+            dead_proxy.bind(("127.0.0.1", 0))  # It does not listen, so h2 can download nothing.
+            of_h2.setenv("http_proxy", f"http://127.0.0.1:{dead_proxy.getsockname()[1]}")
+            of_h2.setenv("no_proxy", "")
+            cluster.restart("h2")
+        with cluster.client() as client:
+            assert client.add_code("one.py", requirements="one.txt", timeout_s=200).acknowledged == ("h1", "h2")
+            assert [apple_on("h1"), apple_on("h2")] == ["2.0", "2.0"]
+
+            make_wheel(tmp_path / "index/apple", "apple", "3.0")
+            write(tmp_path, {"one.py": "EDITED = True"})
+            client.add_code("one.py", requirements="one.txt", timeout_s=200)
+            assert apple_on("h2") == "2.0"
+
+            with pytest.raises(BadRequirements, match=r"(?s)cannot be locked.*apple<1"):
+                client.add_code("two.py", requirements="bad.txt")
+            write(tmp_path, {"bad.txt": f"lib @ {write(tmp_path / 'lib', library('lib')).as_uri()}"})
+            with pytest.raises(BadRequirements, match="lib is a directory of this machine"):
+                client.add_code("two.py", requirements="bad.txt")
+            assert client.add_code("two.py", requirements="two.txt", timeout_s=200).index == 3
+
+    cluster.kill("h1", signal.SIGTERM)
+    for part in ("code", "trees", "blobs"):
+        remove_recursively(cluster.directory / "h1" / part)
+    cluster.restart("h1")
+    with cluster.client() as client:
+        assert [apple_on("h1"), apple_on("h2")] == ["1.0", "1.0"]
 
 
 # ---------------------------------------------------------------- masters

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from depalma.client.connecting import context_file, contexts
-from depalma.client.methods.cluster import packed_code
 from depalma.client.submission.graphs import GraphFile, specs_of
+from depalma.client.transfers import code_log
 from depalma.common import config
 from depalma.common.files import archive, task_files, yaml_files
 from depalma.common.joining import JoinString
@@ -61,7 +61,7 @@ SAMPLES = {
     "config.yaml": ("current: büro\ncontexts:\n  büro: {masters: ['http://a:1']}\n", context_file.load),
     "job.sh": ("#!/bin/bash\n#SBATCH --array=0-3\n#DEPALMA --name grün\necho süß\n", script),
     ".depalmaignore": ("*.bin\ngrün.dat\n", packed_directory),
-    "requirements.txt": ("numpy\n" + REMARK, lambda path: packed_code(ROOT / "examples" / "hello.py", None, path)),
+    "requirements.txt": ("numpy\n" + REMARK, lambda path: code_log.packed(ROOT / "examples" / "hello.py", None, path)),
     "token": (TOKEN + "\n", lambda path: contexts.resolve("http://a:1", token_file=path, environ={}).token),
     "agent.token": (TOKEN + "\n", lambda path: config.read_agent_token(path.parent)),
 }

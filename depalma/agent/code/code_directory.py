@@ -7,7 +7,7 @@ code/store/DIGEST/    an unpacked archive
 code/store/DIGEST.files   size, times and inode of its files when they were unpacked
 code/trees/N/         the tree at index N: links into the store
 code/runs/N.log       what command N printed
-code/envs/LOCK/       an environment (environments.py)
+code/envs/NAME/       an environment (environments.py); the installer keeps its packages beside them
 ```
 There is no fsync: after a restart of the machine the directory is removed and filled again.
 """

@@ -1,36 +1,43 @@
 """Python environments for code with requirements, and the host-wide commands that may use one.
 
-An environment is named by its lock: a hash of the requirements files and the version of Python. It is made at its final
-path, because environments cannot be moved, and is complete once it has a file `.complete`. The packages of the agent's
-own Python come after those of the environment, so that workers find what they need.
+The installer of projects makes them, with the agent's own Python. An environment is made at its final path, because it
+cannot be moved, and is complete once it has a file `.complete`. The agent's own packages come after those of the
+environment, so that workers find what they need.
 """
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 import os
 import platform
 import shutil
 import sys
 import time
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from pathlib import Path
+
+import msgspec
 
 import depalma
 from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.code.code_directory import CodeDirectory
-from depalma.agent.code.host_commands import HostCommands
-from depalma.common.files.package_files import PackageProblem, uv_program
+from depalma.agent.code.host_commands import HostCommands, Interrupted
+from depalma.agent.environments.directory import BROUGHT, DESCRIPTION, UNLOCKED
+from depalma.agent.projects.installer_runs import InstallerRuns
 from depalma.errors import DepalmaError
-from depalma.model.software.code_tree import CodeEntry
+from depalma.model.software.code_tree import CodeEntry, CodeLock, lock_of, requirements_of
+from depalma.model.software.projects import Environment
+
+log = logging.getLogger(__name__)
 
 _COMPLETE = ".complete"
 _FETCH_FOR_S = 60.0
-_INSTALL_FOR_S = 1800.0
+_NAME_LENGTH = 32
+_PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}{sys.abiflags}"
 #: A failed installation is not tried again earlier, unless a user asks for it.
 _FAILED_FOR_S = 10.0
-_LAST_LINES = 8
 
 
 class EnvironmentFailed(DepalmaError):
@@ -48,48 +55,46 @@ class CommandFailed(DepalmaError):
 class Environments:
     """The environments of this host, of which the `keep` last used stay."""
 
-    def __init__(self, directory: CodeDirectory, blobs: BlobTransfer, commands: HostCommands, keep: int) -> None:
+    def __init__(
+        self, directory: CodeDirectory, blobs: BlobTransfer, commands: HostCommands, installer: InstallerRuns, keep: int
+    ) -> None:
         self._directory = directory
         self._root = directory.root / "envs"
         self._blobs = blobs
         self._commands = commands
+        self._installer = installer
         self._keep = keep
+        self._pruning = asyncio.Lock()
         self._locks: dict[str, asyncio.Lock] = {}
         self._failed: dict[str, tuple[float, EnvironmentFailed]] = {}
         self._root.mkdir(mode=0o700, exist_ok=True)
-        for left in self._root.iterdir():
-            if left.is_dir() and not (left / _COMPLETE).exists():
+        for left in self._root.glob("?" * _NAME_LENGTH):
+            if not (left / _COMPLETE).exists():
                 shutil.rmtree(left, ignore_errors=True)  # of an agent that was killed
 
-    @staticmethod
-    def lock_of(needs: Iterable[str]) -> str:
-        """Returns the name of the environment for requirements files with these digests."""
-        python = f"{platform.python_implementation()} {platform.python_version()}"
-        return hashlib.sha256("\n".join([python, *needs]).encode()).hexdigest()[:32]
+    def path(self, tree: dict[str, CodeEntry]) -> Path | None:
+        """Returns the virtual environment of a code tree; None if it has no requirements.
 
-    def path(self, needs: tuple[str, ...]) -> Path | None:
-        """Returns the virtual environment for the requirements files with these digests; None if there are none."""
-        return self._root / self.lock_of(needs) if needs else None
-
-    def variables(self, needs: tuple[str, ...], inherited_path: str) -> dict[str, str]:
-        """Returns the variables by which a command uses the environment; none if none is needed."""
-        path = self.path(needs)
-        if path is None:
-            return {}
-        return {"VIRTUAL_ENV": str(path), "PATH": os.pathsep.join([f"{path}/bin", inherited_path])}
+        It is named by the version of Python, and by the lock or else the requirements files.
+        """
+        lock = _usable_lock(tree)
+        digests = (lock.environment,) if lock else requirements_of(tree)
+        text = "\n".join([f"{platform.python_implementation()} {platform.python_version()}", *digests])
+        return self._root / hashlib.sha256(text.encode()).hexdigest()[:_NAME_LENGTH] if digests else None
 
     def try_again(self) -> None:
         """Forgets failed installations, so that the next `have` retries without waiting."""
         self._failed.clear()
 
-    async def have(self, needs: tuple[str, ...]) -> None:
-        """Installs the virtual environment for the requirements files with the digests `needs`, unless it exists.
+    async def have(self, tree: dict[str, CodeEntry]) -> None:
+        """Installs the virtual environment of a code tree, unless it exists or the tree needs none.
 
         A failure is raised again for `_FAILED_FOR_S` without a retry. Errors: EnvironmentFailed, BlobUnavailable,
-        Interrupted, OSError.
+        ArchiveError, Interrupted, OSError.
         """
-        name = self.lock_of(needs)
-        path = self._root / name
+        if (path := self.path(tree)) is None:
+            return
+        name = path.name
         async with self._locks.setdefault(name, asyncio.Lock()):
             if (path / _COMPLETE).exists():
                 os.utime(path / _COMPLETE)
@@ -99,7 +104,7 @@ class Environments:
             if error is not None and time.monotonic() < at + _FAILED_FOR_S:
                 raise error
             try:
-                await self._install(path, needs)
+                await self._install(path, tree)
             except EnvironmentFailed as error:
                 self._failed[name] = (time.monotonic(), error)
                 raise
@@ -107,63 +112,77 @@ class Environments:
                 if not (path / _COMPLETE).exists():
                     await asyncio.to_thread(shutil.rmtree, path, ignore_errors=True)
 
-    async def _install(self, path: Path, needs: tuple[str, ...]) -> None:
-        """Creates a virtual environment at `path` with uv, installs requirements, and marks it as complete.
-
-        `needs` are the digests of the requirements files. Errors: as `have`.
-        """
-        await asyncio.to_thread(shutil.rmtree, path, ignore_errors=True)
-        files: list[str] = []
-        for digest in needs:
-            file = self._root / f"{digest}.txt"
-            await self._blobs.fetch(digest, file, _FETCH_FOR_S)
-            files += ["-r", str(file)]
+    async def _install(self, path: Path, tree: dict[str, CodeEntry]) -> None:
+        """Has the installer make the environment of a code tree at `path`, and marks it as complete."""
+        given = path.with_suffix(".given")
+        async with self._pruning:
+            shutil.rmtree(given, ignore_errors=True)  # of an agent that was killed
         try:
-            uv = uv_program()
-        except PackageProblem as problem:
-            raise EnvironmentFailed(f"the requirements cannot be installed: {problem}") from None
-        steps = [
-            [uv, "venv", "--quiet", "--python", sys.executable, str(path)],
+            await self._fetch_inputs(given, tree)
             # Tasks in a sandbox cannot write bytecode, and would compile each module at each start.
-            [uv, "pip", "install", "--compile-bytecode", "--python", f"{path}/bin/python", *files],
-        ]
-        log = self._directory.runs / f"{path.name}.log"
-        for step in steps:
-            done = await self._commands.run(step, log, cwd=self._root, variables={}, timeout_s=_INSTALL_FOR_S)
-            if done.exit_code:
-                lines = "\n".join(done.output.strip().splitlines()[-_LAST_LINES:])
-                raise EnvironmentFailed(f"the requirements cannot be installed: {done.reason}\n{lines}".strip())
+            exit_code, why = await self._installer.install(self._root, path.name, given, UV_COMPILE_BYTECODE="1")
+        finally:
+            shutil.rmtree(given, ignore_errors=True)
+        if exit_code:
+            raise EnvironmentFailed(f"the requirements cannot be installed:\n{why}")
         _link_own_packages(path)
         (path / _COMPLETE).touch()
 
-    def evict(self, in_use: Collection[str]) -> list[str]:
-        """Removes the least recently used environments beyond `keep`, unless in use. Returns their names. Blocks."""
+    async def _fetch_inputs(self, given: Path, tree: dict[str, CodeEntry]) -> None:
+        """Fetches what the installer reads: the lock of a code tree, or else its requirements files."""
+        if lock := _usable_lock(tree):
+            await self._installer.fetch_lock(given, lock.environment, lock.wheels)
+            return
+        for directory in (BROUGHT, UNLOCKED):
+            (given / directory).mkdir(parents=True)
+        (given / DESCRIPTION).write_bytes(msgspec.json.encode(Environment(python=_PYTHON)))
+        for digest in requirements_of(tree):
+            await self._blobs.fetch(digest, given / UNLOCKED / f"{digest}.txt", _FETCH_FOR_S)
+
+    def evict(self, in_use: Collection[Path | None]) -> set[Path]:
+        """Removes the least recently used environments beyond `keep`, unless in use, and returns them. Blocks."""
         found = sorted(
             ((mark.stat().st_mtime, mark.parent) for mark in self._root.glob(f"*/{_COMPLETE}")), reverse=True
         )
-        gone = [path for _, path in found[self._keep :] if path.name not in in_use]
+        gone = {path for _, path in found[self._keep :] if path not in in_use}
         for path in gone:
             (path / _COMPLETE).unlink()
             shutil.rmtree(path, ignore_errors=True)
-        return [path.name for path in gone]
+        return gone
 
-    async def run_command(self, entry: CodeEntry, needs: tuple[str, ...]) -> tuple[int, str]:
+    async def prune(self) -> None:
+        """Removes the packages that no environment has. While one is installed, they stay until the next call."""
+        async with self._pruning:
+            if any(lock.locked() for lock in self._locks.values()):
+                return
+            try:
+                await self._installer.prune(
+                    self._root, [mark.parent.name for mark in self._root.glob(f"*/{_COMPLETE}")]
+                )
+            except (Interrupted, OSError) as error:
+                log.warning("the unused packages of the code log cannot be removed: %s", error)
+
+    async def run_command(self, entry: CodeEntry, environment: Path | None) -> tuple[int, str]:
         """Runs a host-wide command. Returns (0, its last lines). Errors: CommandFailed, Interrupted."""
         tree = str(self._directory.root / "trees" / str(entry.index))
         python_path = os.pathsep.join(filter(None, [tree, os.environ.get("PYTHONPATH", "")]))
-        variables = {
-            "DEPALMA_CODE_INDEX": str(entry.index),
-            "DEPALMA_CODE_DIR": tree,
-            "PYTHONPATH": python_path,
-            **self.variables(needs, os.environ.get("PATH", os.defpath)),
-        }
-        log = self._directory.runs / f"{entry.index}.log"
+        variables = {"DEPALMA_CODE_INDEX": str(entry.index), "DEPALMA_CODE_DIR": tree, "PYTHONPATH": python_path}
+        if environment is not None:
+            path = os.pathsep.join([f"{environment}/bin", os.environ.get("PATH", os.defpath)])
+            variables |= {"VIRTUAL_ENV": str(environment), "PATH": path}
+        output = self._directory.runs / f"{entry.index}.log"
         done = await self._commands.run(
-            list(entry.argv), log, cwd=self._directory.runs, variables=variables, timeout_s=entry.timeout_s
+            list(entry.argv), output, cwd=self._directory.runs, variables=variables, timeout_s=entry.timeout_s
         )
         if done.exit_code:
             raise CommandFailed(entry.index, done.reason, done.exit_code, done.output)
         return 0, done.output
+
+
+def _usable_lock(tree: dict[str, CodeEntry]) -> CodeLock | None:
+    """Returns the lock of a code tree if it was made for this agent's Python, which an upgrade may have replaced."""
+    lock = lock_of(tree)
+    return lock if lock and lock.python == _PYTHON else None
 
 
 def _link_own_packages(environment: Path) -> None:

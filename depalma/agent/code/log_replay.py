@@ -25,7 +25,6 @@ from depalma.model.software.code_tree import (
     EMPTY,
     CodeEntry,
     code_tree_at,
-    requirements_of,
     withdrawals,
 )
 
@@ -192,18 +191,14 @@ class CodeLogReplay:
         if self._failed is not None and self._failed.index == entry.index:
             raise self._failed
         try:
-            return await self.environments.run_command(entry, self.requirements(entry.index - 1))
+            return await self.environments.run_command(entry, self.environment_of(entry.index - 1))
         except CommandFailed as error:
             self._failed = error
             raise
 
-    def requirements(self, index: int) -> tuple[str, ...]:
-        """Returns the digests of the requirements at an index of this host's log."""
-        return requirements_of(code_tree_at(self.directory.entries, index))
-
     def environment_of(self, index: int) -> Path | None:
         """Returns the virtual environment at an index of this host's log; None if there are no requirements."""
-        return self.environments.path(self.requirements(index))
+        return self.environments.path(code_tree_at(self.directory.entries, index))
 
     def drop_coming(self) -> None:
         """Forgets entries that were taken and not applied."""
@@ -234,9 +229,7 @@ class CodeLogReplay:
         async with self._lock:
             await self._complete(tree)
             await asyncio.get_running_loop().run_in_executor(None, self.directory.build, index, tree)
-        needs = requirements_of(tree)
-        if needs:
-            await self.environments.have(needs)
+        await self.environments.have(tree)
 
     async def repair(self, indices: frozenset[int]) -> frozenset[int]:
         """Restores changed files of trees; returns the trees that had some.
@@ -291,7 +284,7 @@ def _entry_problem(entry: CodeEntry) -> str:
         return ""
     if entry.kind == COMMAND:
         return "" if entry.argv and entry.argv[0] else "a command without a word"
-    for digest in filter(None, (entry.digest, entry.requirements)):
+    for digest in filter(None, (entry.digest, entry.requirements, *(entry.lock.blobs if entry.lock else ()))):
         if len(digest) != 64 or not set(digest) <= set("0123456789abcdef"):
             return "its digest is not a SHA-256"
     if entry.kind not in ARCHIVE_KINDS:

@@ -167,15 +167,14 @@ class CodeReconciler:
         if not self.sync.directory.index:
             return
         environments = self.sync.environments
-        kept = {environments.lock_of(needs) for i in self._in_use() if (needs := self.sync.requirements(i))}
-        gone = set(await asyncio.to_thread(environments.evict, kept))
+        gone = await asyncio.to_thread(environments.evict, set(map(self.sync.environment_of, self._in_use())))
         if not gone:
             return
-        log.info("environments removed: %s", ", ".join(sorted(gone)))
+        log.info("environments removed: %s", ", ".join(sorted(path.name for path in gone)))
         for need in [need for need in self._core.needs if isinstance(need, CodeNeed)]:
-            needs = self.sync.requirements(need.index)
-            if needs and environments.lock_of(needs) in gone:
+            if self.sync.environment_of(need.index) in gone:
                 self._deliver(ev.Evicted(need))
+        await environments.prune()
 
 
 def pause_after(took_s: float, before_s: float) -> float:

@@ -37,6 +37,8 @@ FILE_LIST = ".depalma-files"
 ACTIVATION = ".depalma-activation"
 #: In `given/DIGEST/`: the `Environment`, a directory with the client's files, and an archive with another host's.
 DESCRIPTION, BROUGHT, FROM_OTHER_HOST = "environment.json", "brought", "packages.tar"
+#: There too, for the code log only: a directory with requirements files that nobody has locked.
+UNLOCKED = "unlocked"
 #: The installer's exit code for each kind of failure.
 EXIT_CODES: dict[FailureKind, int] = {"lock": 10, "network": 11, "host": 12}
 _SHARED_TOKEN = "-"

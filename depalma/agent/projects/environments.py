@@ -8,7 +8,6 @@ import hashlib
 import logging
 import os
 import secrets
-import sys
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
@@ -18,25 +17,16 @@ from typing import NamedTuple
 
 from depalma.agent.blobs.blob_cache import Derived
 from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable
-from depalma.agent.blobs.trees import HostTrees
-from depalma.agent.code.host_commands import HostCommandResult, HostCommands, Interrupted
+from depalma.agent.code.host_commands import Interrupted
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.directory.disk_space import shortage
 from depalma.agent.environments import pythons
-from depalma.agent.environments.directory import (
-    BROUGHT,
-    DESCRIPTION,
-    EXIT_CODES,
-    FROM_OTHER_HOST,
-    EnvironmentDirectory,
-    runtime_directory,
-    users_with_files,
-)
-from depalma.agent.environments.network_variables import network_variables, without_logins
+from depalma.agent.environments.directory import EXIT_CODES, FROM_OTHER_HOST, EnvironmentDirectory, users_with_files
 from depalma.agent.host.host_facts import printable
 from depalma.agent.images.host_images import HostImages
 from depalma.agent.images.installation import NotInstalled
+from depalma.agent.projects.installer_runs import InstallerRuns
 from depalma.agent.projects.needs import EnvironmentNeed
 from depalma.agent.sandboxes.task_directories import TaskDirectories
 from depalma.common.files.package_downloads import is_reachable
@@ -56,11 +46,8 @@ _SETTLE_S = 600.0
 _UPKEEP_S = 10.0
 _PROGRESS_EVERY_S = 1.0
 _FETCH_FOR_S = 30.0
-_INSTALL_FOR_S = 6 * 3600.0
-_PRUNE_FOR_S = 600.0
 _REACH_S = 3.0
 _NO_IMAGES = protocol.ImageList((), {})
-_INSTALLER = os.path.join(os.path.dirname(__file__), "installer.py")
 
 
 class Failure(NamedTuple):
@@ -77,20 +64,18 @@ class ProjectEnvironments:
         self,
         root: Path,
         core: AgentCore,
-        commands: HostCommands,
+        installer: InstallerRuns,
         task_directories: TaskDirectories,
         blobs: BlobTransfer,
-        trees: HostTrees,
         images: HostImages,
         send: Callable[[protocol.FromAgent], None],
         deliver: Callable[[ev.AnyEvent], None],
     ) -> None:
         self._root = root
         self._core = core
-        self._commands = commands
+        self._installer = installer
         self._task_directories = task_directories
         self._blobs = blobs
-        self._trees = trees
         self._images = images
         self._send = send
         self._deliver = deliver
@@ -224,14 +209,13 @@ class ProjectEnvironments:
             async with self._pruning[user]:
                 await asyncio.to_thread(directory.begin_writing)
             await self._fetch_inputs(order, given)
-            done = await self._run_installer(user, "install", digest, str(given), str(runtime_directory(self._root)))
+            self._task_directories.prepare(user)  # It may have been swept meanwhile.
+            exit_code, why = await self._installer.install(directory.own, digest, given, user)
             lacking = shortage(self._root)  # The installer may have filled the disk without reporting it.
             if lacking:
                 return Failure("host", lacking)
-            if done.exit_code:
-                kind = next((kind for kind, code in EXIT_CODES.items() if code == done.exit_code), None)
-                output = done.output if kind else f"{done.output}{done.reason}"
-                return Failure(kind or "host", without_logins(output).strip())
+            if exit_code:
+                return Failure(next((kind for kind, code in EXIT_CODES.items() if code == exit_code), "host"), why)
             await asyncio.to_thread(directory.mark_ready, digest)
         except Interrupted as error:
             return Failure(None, str(error))
@@ -243,29 +227,14 @@ class ProjectEnvironments:
         return None
 
     async def _fetch_inputs(self, order: protocol.InstallEnvironment, given: Path) -> None:
-        """Fetches what the installer reads. It gets hard links, so the store may evict its own files meanwhile."""
-        (given / BROUGHT).mkdir(parents=True)
-        os.link(await self._blobs.have(digest_of(order.key), _FETCH_FOR_S), given / DESCRIPTION)
-        if order.brought:
-            for file in (await self._trees.have(order.brought, user_of(order.key), "package files")).iterdir():
-                os.link(file, given / BROUGHT / file.name, follow_symlinks=False)
+        """Fetches what the installer reads: the lock, and the package files of the client and of another host."""
+        await self._installer.fetch_lock(given, digest_of(order.key), order.brought, user_of(order.key))
         if order.of_other_host:
             try:
                 os.link(await self._blobs.have(order.of_other_host, _FETCH_FOR_S), given / FROM_OTHER_HOST)
                 self._blobs.spare(order.of_other_host)
             except (BlobUnavailable, TimeoutError) as error:
                 log.warning("the packages of environment %s are downloaded again: %s", order.key, error)
-
-    async def _run_installer(self, user: str, *arguments: str, timeout_s: float = _INSTALL_FOR_S) -> HostCommandResult:
-        """Runs installer.py with these arguments in a user's sandbox, and returns how it ended."""
-        own = self._directory(user).own
-        variables = network_variables() | {"PATH": await asyncio.to_thread(pythons.search_path), "PWD": str(own)}
-        self._task_directories.prepare(user)
-        argv, output = [sys.executable, _INSTALLER, *arguments], own / f"{secrets.token_hex(8)}.log"
-        try:
-            return await self._commands.run(argv, output, cwd=own, variables=variables, timeout_s=timeout_s, user=user)
-        finally:
-            output.unlink(missing_ok=True)
 
     # ------------------------------------------------------------ using
 
@@ -400,9 +369,8 @@ class ProjectEnvironments:
                     directory.clear()
                     return
                 await asyncio.to_thread(directory.delete_discarded)
-                done = await self._run_installer(user, "prune", *kept, timeout_s=_PRUNE_FOR_S)
-                if done.exit_code:
-                    raise OSError(done.output or done.reason)
+                self._task_directories.prepare(user)
+                await self._installer.prune(directory.own, kept, user)
                 await asyncio.to_thread(directory.sync)
             except (Interrupted, OSError) as error:
                 log.warning("the unused packages of %r cannot be removed: %s", user, error)

@@ -1,5 +1,7 @@
 """The program that installs an environment. It runs in the user's sandbox, since building a package runs its code.
 
+The code log's environments are made by it too, outside of any sandbox, since only administrators choose their packages.
+
 ```
 installer.py install DIGEST GIVEN RUNTIME    GIVEN has its inputs, and RUNTIME the links to Depalma
 installer.py prune DIGEST...                 removes what none of these environments needs
@@ -36,6 +38,7 @@ from depalma.agent.environments.directory import (
     EXIT_CODES,
     FILE_LIST,
     FROM_OTHER_HOST,
+    UNLOCKED,
 )
 from depalma.agent.environments.pythons import directories_with
 from depalma.agent.launch.variables import Variables
@@ -90,6 +93,7 @@ class Installation:
         self._python = self._path / "bin" / "python"
         self._wanted = msgspec.json.decode((given / DESCRIPTION).read_bytes(), type=Environment)
         self._given = GivenFiles(given / BROUGHT, given / FROM_OTHER_HOST)
+        self._unlocked = sorted(given.glob(f"{UNLOCKED}/*"))
         self._platform = package_files.this_platform()
         self._used: list[Path] = []  #: what another host needs to make the same environment
 
@@ -110,6 +114,8 @@ class Installation:
             self._create_with_uv()
         if self._wanted.pylock:
             self._install_packages()
+        if self._unlocked:
+            self._install_unlocked()
         for site in {path.resolve() for path in self._path.glob("lib/python*/site-packages")}:
             lent = [runtime / "site-packages", runtime / site.parent.name / "site-packages"]
             (site / "zz_depalma.pth").write_text("".join(f"{directory}\n" for directory in lent))
@@ -198,6 +204,15 @@ class Installation:
             wheel = self._wheel_of(source, Target(version, self._platform))
             self._run_uv_install([wheel.as_uri()])
             self._used.append(wheel)
+
+    def _install_unlocked(self) -> None:
+        """Has uv resolve and install requirements files, with this host's own indexes and logins."""
+        files = [f"--requirements={path}" for path in self._unlocked]
+        try:
+            run_tool(uv_program(), "pip", "install", "--quiet", "--python", self._python, *files)
+        except PackageProblem as error:
+            details, _, cause = str(error).rpartition("\n")  # uv ends with the cause, which is our headline.
+            raise PackageProblem(f"{cause}\n{details}") from None
 
     def _install_wheels(self, wheels: dict[Path, PackageFile]) -> None:
         """Installs wheels with uv. After a failure it verifies the files, replaces damaged ones, and retries once."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -18,7 +17,6 @@ from depalma.client.jobs.calls import SLICE_S
 from depalma.client.routes import code as code_routes
 from depalma.client.routes import masters as master_routes
 from depalma.client.submission.job_fields import several
-from depalma.common.files import whole_files
 from depalma.model import CodeView, MasterView
 
 
@@ -70,7 +68,7 @@ class ClusterMethods:
         skip them, and end such a command if it runs. `.acknowledged` names the hosts that have the rollback.
         """
         appended = yield from code_routes.roll_back(index)
-        return (yield from _acknowledged(appended, timeout_s))
+        return (yield from acknowledged(appended, timeout_s))
 
     @api_method
     def run_on_hosts(
@@ -82,7 +80,7 @@ class ClusterMethods:
         exit code.
         """
         index = yield from code_routes.run(several("argv", argv, str), limit_s)
-        return (yield from _acknowledged(index, timeout_s))
+        return (yield from acknowledged(index, timeout_s))
 
     @api_method
     def code(self) -> ApiCall[list[CodeView]]:
@@ -104,34 +102,19 @@ class ClusterMethods:
         return (yield Request("POST", path, data, JSON if data else "", key=key)).json()
 
 
-def packed_code(
+def add_code(
     path: str | os.PathLike[str], name: str | None, requirements: str | os.PathLike[str] | None
-) -> tuple[str, str, bytes, bytes]:
-    """Packs code for `add_code`.
+) -> ApiCall[int]:
+    """Appends an entry to the code log, and returns its index. It blocks while it packs code and locks requirements.
 
-    Returns its name, its kind, its archive, and its checked requirements. Errors: ArchiveError, BadRequirements.
-    """
-    from depalma.common.files.archive import pack
-    from depalma.model.software.requirements import as_sent, check
-
-    needs = b"" if requirements is None else as_sent(whole_files.read(requirements), str(requirements))
-    if requirements is not None:
-        check(needs, str(requirements))
-    return *pack(Path(path), name), needs
-
-
-def add_code(name: str, kind: str, archive: bytes, requirements: bytes, timeout_s: float) -> ApiCall[CodeVersion]:
-    """Appends an entry to the code log, and waits at most `timeout_s` until every live host has it.
-
-    `missing` in the result names the hosts that do not have the entry by then.
+    Errors: ArchiveError, BadRequirements.
     """
     from depalma.client.transfers import code_log  # loads the hash library
 
-    index = yield from code_log.add(name, kind, archive, requirements)
-    return (yield from _acknowledged(index, timeout_s))
+    return (yield from code_log.add(*code_log.packed(path, name, requirements)))
 
 
-def _acknowledged(index: int, timeout_s: float) -> ApiCall[CodeVersion]:
+def acknowledged(index: int, timeout_s: float) -> ApiCall[CodeVersion]:
     """Waits until each live host has acknowledged an entry of the code log or failed at it, at most `timeout_s`.
 
     The wait is split into short long polls, so that a frozen master is noticed.

@@ -26,7 +26,7 @@ from depalma.client.project.project_snapshot import ProjectSnapshot, chosen_file
 from depalma.client.project.request import ProjectError, ProjectRequest
 from depalma.client.transfers import blobs
 from depalma.client.transfers.trees import upload_tree
-from depalma.common.files.tree_packing import Purpose, scan
+from depalma.common.files.tree_packing import scan
 from depalma.common.files.walker import Found, look_at, walk
 from depalma.errors import ArchiveError
 from depalma.model.jobs import Payload, Project
@@ -108,7 +108,7 @@ class SentProject:
 
         with cache_entry(request) as entry:
             if request.interpreter:
-                self._cluster.run(_check(EnvironmentCheck()))
+                self._cluster.run(ask_hosts(EnvironmentCheck()))
                 # Nothing is installed, so this stands in for an editable installation.
                 self.project = replace(
                     self.project, import_paths=("src",) if request.root and (root / "src").is_dir() else ()
@@ -124,14 +124,12 @@ class SentProject:
                 files = chosen_files(files, request.uses, self.project.directory)
                 self.project = replace(self.project, is_partial=True)
             if request.root or files:
-                source = self._upload("snapshot", root if request.root else entry.directory, files)
+                with TransferBar("sending the project") as bar:
+                    source = self._cluster.run(
+                        upload_tree(root if request.root else entry.directory, files, "snapshot", bar)
+                    )
                 self.project = replace(self.project, source=source)
             self._tell_of_left_out(entry)
-
-    def _upload(self, purpose: Purpose, root: Path, files: list[Found]) -> Payload:
-        with TransferBar("sending the project" if purpose == "snapshot" else "sending packages") as bar:
-            tree: Payload = self._cluster.run(upload_tree(root, files, purpose, bar))
-        return tree
 
     # ------------------------------------------------------------ the source
 
@@ -209,7 +207,7 @@ class SentProject:
         """Returns the platforms of the cluster's hosts, or a guess if it has no host."""
         from depalma.client.project.fetching import likely_platform
 
-        needs: ClusterNeeds = self._cluster.run(_check(EnvironmentCheck()))
+        needs: ClusterNeeds = self._cluster.run(ask_hosts(EnvironmentCheck()))
         return [Platform(one.machine, one.libc) for one in needs.platforms] or [likely_platform()]
 
     def _lacks_a_platform(self, resolution: Resolution) -> bool:
@@ -243,7 +241,7 @@ class SentProject:
 
         fetcher = Fetcher(self._request, resolution, entry, self._cluster.tell)
         question = replace(fetcher.question(), environment=self._upload_environment(resolution).digest)
-        needs: ClusterNeeds = self._cluster.run(_check(question))
+        needs: ClusterNeeds = self._cluster.run(ask_hosts(question))
         if known is not None and known.needs == needs:
             delivery = replace(known, checked_at=time.time())
         else:
@@ -263,10 +261,9 @@ class SentProject:
         for warning in resolution.warnings:
             self._cluster.warn(warning)
         paths = self._delivery(resolution, entry).files | resolution.local_files
-        files = [Found(name=name, status=os.stat(path), path=os.path.realpath(path)) for name, path in paths.items()]
         self.project = replace(
             self.project,
-            wheels=self._upload("packages", entry.downloads, files) if files else None,
+            wheels=self._cluster.run(upload_packages(paths, entry.downloads)),
             environment=self._upload_environment(resolution),  # Long downloads may have outlasted an earlier upload.
             packages_from=_printable(resolution.packages_from),
             package_count=resolution.package_count,
@@ -275,11 +272,20 @@ class SentProject:
         )
 
 
-def _check(question: EnvironmentCheck) -> ApiCall[ClusterNeeds]:
+def ask_hosts(question: EnvironmentCheck) -> ApiCall[ClusterNeeds]:
     """Asks the leader for the hosts' platforms, and which of the question's URLs and Python they lack."""
     wait_s = _CHECK_S if question.urls or question.python else 0.0
     answer = yield Request("POST", "/v1/environments/check", msgspec.json.encode(question), JSON, wait_s=wait_s)
     return msgspec.json.decode(answer.body, type=ClusterNeeds)
+
+
+def upload_packages(paths: dict[str, str], downloads: Path) -> ApiCall[Payload | None]:
+    """Stores package files, which are given by name, as a flat tree. Returns None if there are none."""
+    if not paths:
+        return None
+    files = [Found(name=name, status=os.stat(path), path=os.path.realpath(path)) for name, path in paths.items()]
+    with TransferBar("sending packages") as bar:
+        return (yield from upload_tree(downloads, files, "packages", bar))
 
 
 def _origins(places: dict[Path, str]) -> dict[str, str]:

@@ -66,7 +66,7 @@ class CodeNames:
             if owners.get(name, caller.name) != caller.name:
                 raise refusal(f"the name {name} in the code log is not yours; choose another, or ask an administrator")
         in_force = state.code_in_force().get(command.name)
-        if command.requirements not in ("", in_force and in_force.requirements):
+        if command.lock or command.requirements not in ("", in_force and in_force.requirements):
             raise refusal("requirements are installed for everybody's tasks; ask an administrator to add them")
         await self._check_not_installed(tuple(wanted))
 

@@ -17,6 +17,7 @@ from depalma.model import (
     WebhookView,
 )
 from depalma.model.api.views import GroupView, HostLoad
+from depalma.model.software.code_tree import CodeLock
 from depalma.model.submission.sources import SourceGroup
 
 
@@ -91,6 +92,8 @@ class CodeToAdd(Struct, frozen=True, forbid_unknown_fields=True):
     size_bytes: int
     by: str = ""
     requirements: str = ""  #: digest of an uploaded requirements file; empty = none
+    #: What `code add` has resolved them to. Without it, each host resolves new requirements from its own index.
+    lock: CodeLock | None = None
 
 
 class Rollback(Struct, frozen=True, forbid_unknown_fields=True):

@@ -23,6 +23,20 @@ COMMAND = "command"
 EMPTY = "empty"
 
 
+class CodeLock(Struct, frozen=True, forbid_unknown_fields=True):
+    """The requirements of a code tree as a client has resolved them, in the blobs that a project has too."""
+
+    requirements: tuple[str, ...]  #: the digests of the files that were resolved together
+    python: str  #: the version for which they were resolved, such as `3.14`
+    environment: str  #: the digest of a blob with the packages, like `Project.environment`
+    wheels: str = ""  #: the digest of a tree with the package files that hosts cannot download; empty = none
+
+    @property
+    def blobs(self) -> tuple[str, ...]:
+        """The digests of the blobs that hosts install from."""
+        return (self.environment, self.wheels) if self.wheels else (self.environment,)
+
+
 class CodeEntry(Struct, frozen=True, kw_only=True):
     """One numbered entry of the code log; the archive itself is in the store, as `blob`."""
 
@@ -39,6 +53,8 @@ class CodeEntry(Struct, frozen=True, kw_only=True):
     rollback_of: int = 0  #: the whole tree is that of this index again; the other fields repeat that entry
     #: The name of a large archive in the store.
     chunked: str = ""
+    #: Of all requirements of the tree after this entry. None = each host resolves them itself.
+    lock: CodeLock | None = None
 
     @property
     def blob(self) -> str:
@@ -102,14 +118,21 @@ def tree_digests(entries: Sequence[CodeEntry], first: int, last: int) -> dict[in
 
 def _line(name: str, entry: CodeEntry) -> str:
     """Returns what one entry contributes to the digest of a code tree."""
-    # The field is omitted if empty, so that the digests of trees without requirements stay as they are stored.
+    # Empty fields are omitted, so that the digests of trees without them stay as they are stored.
     needs = f"\0{entry.requirements}" if entry.requirements else ""
-    return f"{name}\0{entry.digest}{needs}\n"
+    locked = f"\0{entry.lock.environment}" if entry.lock else ""
+    return f"{name}\0{entry.digest}{needs}{locked}\n"
 
 
 def requirements_of(tree: dict[str, CodeEntry]) -> tuple[str, ...]:
     """Returns the digests of the requirements files of a tree, each once, in order."""
     return tuple(sorted({entry.requirements for entry in tree.values() if entry.requirements}))
+
+
+def lock_of(tree: dict[str, CodeEntry]) -> CodeLock | None:
+    """Returns the lock of a tree: that of its newest entry with requirements, which covers those of the older ones."""
+    with_requirements = [entry for entry in tree.values() if entry.requirements]
+    return max(with_requirements, key=lambda entry: entry.index).lock if with_requirements else None
 
 
 def command_digest(argv: Sequence[str], timeout_s: float) -> str:

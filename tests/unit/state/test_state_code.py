@@ -9,7 +9,15 @@ from depalma.master.state import hosts
 from depalma.master.state.queries import views
 from depalma.master.state.snapshot.new_cluster import blobs_of
 from depalma.model import Load
-from depalma.model.software.code_tree import code_tree_at, command_digest, requirements_of, tree_digest, withdrawals
+from depalma.model.software.code_tree import (
+    CodeLock,
+    code_tree_at,
+    command_digest,
+    lock_of,
+    requirements_of,
+    tree_digest,
+    withdrawals,
+)
 
 A, B = "a" * 64, "b" * 64
 
@@ -225,6 +233,24 @@ def test_requirements_belong_to_their_entry(bench):
     assert blobs_of(bench.state) == {A, B}
 
 
+def test_a_lock_covers_all_requirements_and_stays_until_they_change(bench):
+    """Editing code keeps it, a rollback restores it, and new requirements without a lock end it."""
+    other = "c" * 64
+    first, both = CodeLock((B,), "3.14", "1" * 64), CodeLock((B, other), "3.14", "2" * 64, "3" * 64)
+    bench.ok(append(bench, requirements=B, lock=first))
+    too_early = append(bench, "lib", requirements=other, lock=CodeLock((other,), "3.14", "4" * 64))
+    assert bench.refused(too_early).code == "stale_lock"
+    bench.ok(append(bench, "lib", requirements=other, lock=both))
+    bench.ok(append(bench, digest="d" * 64, requirements=B))
+    bench.ok(back(bench, 1))
+    bench.ok(append(bench, "lib", requirements=other))
+
+    locks = [lock_of(code_tree_at(bench.state.code, index)) for index in range(6)]
+    assert locks == [None, first, both, both, first, None]
+    assert blobs_of(bench.state) >= {*first.blobs, *both.blobs}
+    bench.check_snapshot()
+
+
 def test_a_command_changes_no_tree(bench):
     """It is a numbered entry all the same, twice the same command are two."""
     add(bench)
@@ -242,6 +268,8 @@ def test_a_command_changes_no_tree(bench):
         ("kind", {"kind": "thing"}),
         ("argv", {"argv": ("x",)}),
         ("requirements", {"requirements": "short"}),
+        ("lock", {"lock": CodeLock((), "3.14", A)}),
+        ("lock", {"requirements": B, "lock": CodeLock((B,), "3.14", A, "short")}),
         ("argv", {"kind": "command", "argv": ()}),
         ("argv", {"kind": "command", "argv": ("a\0b",)}),
         ("argv", {"kind": "command", "argv": ("x" * 70_000,)}),

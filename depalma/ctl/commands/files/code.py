@@ -14,7 +14,6 @@ import click
 
 from depalma.client.output.progress_bar import ProgressBar
 from depalma.client.routes import code as code_routes
-from depalma.common.files import whole_files
 from depalma.ctl import failures
 from depalma.ctl.command import PASS_THROUGH, SubGroup
 from depalma.ctl.option_values import DURATION, Whole
@@ -111,7 +110,7 @@ def code() -> None:
     "--requirements",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     metavar="FILE",
-    help="A requirements file: each host installs these packages into a separate environment.",
+    help="A requirements file: these packages are locked here, and each host installs them.",
 )
 @_WAIT
 @click.argument("path", type=click.Path(exists=True, path_type=Path), metavar="PATH")
@@ -126,19 +125,14 @@ def code_add(ctx: click.Context, path: Path, name: str | None, requirements: Pat
     session = ctx.find_object(CliSession)
     assert session is not None
     from depalma.client.transfers import code_log
-    from depalma.common.files.archive import pack
     from depalma.errors import ArchiveError
-    from depalma.model.software.requirements import BadRequirements, as_sent, check
+    from depalma.model.software.requirements import BadRequirements
 
-    needs = b""
     try:
-        packed_name, kind, archive = pack(path, name)
-        if requirements is not None:
-            needs = as_sent(whole_files.read(requirements), str(requirements))
-            check(needs, str(requirements))
+        index = session.run(code_log.add(*code_log.packed(path, name, requirements), session.narrate))
     except (ArchiveError, BadRequirements) as error:
         raise click.UsageError(str(error), ctx) from error
-    _added(session, session.run(code_log.add(packed_name, kind, archive, needs)), wait_s)
+    _added(session, index, wait_s)
 
 
 @code.command("rollback", examples=("depalmactl code rollback 3", "depalmactl code rollback 3 --wait 5m"))

@@ -62,7 +62,7 @@ _MAX_REQUIREMENTS_BYTES = 1024 * 1024
 async def add(api: Api, request: web.Request) -> web.StreamResponse:
     """Appends an archive of code to the code log, the list of code changes that all hosts apply in order.
 
-    The blobs of the code and of its requirements must have been uploaded before.
+    The blobs of the code, of its requirements and of their lock must have been uploaded before.
     """
     wanted: CodeToAdd = await api.parsed(request, _ADD)
     wrong = name_problem("name", wanted.name)
@@ -78,14 +78,19 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
         needs_bytes = await require_blob(wanted.requirements, 0, "requirements", api.services.blobs)
         if needs_bytes > _MAX_REQUIREMENTS_BYTES:
             raise bad_field("requirements", f"{needs_bytes} bytes", f"at most {_MAX_REQUIREMENTS_BYTES} bytes")
+    of_lock = wanted.lock.blobs if wanted.lock else ()
+    for digest in of_lock:
+        check_digest(digest, "lock")
+        await require_blob(digest, 0, "lock", api.services.blobs)
+    for digest in filter(is_chunked, (wanted.digest, *of_lock)):
+        # No host can work without the whole log, so the masters and their backups keep it even beyond their budget.
+        await api.services.blobs.fetch(digest)
+        await api.services.blobs.ensure_majority(digest)
     sha256, chunked = wanted.digest, ""
     if is_chunked(wanted.digest):
-        # No host can work without the whole log, so the masters and their backups keep it even beyond their budget.
-        await api.services.blobs.fetch(wanted.digest)
-        await api.services.blobs.ensure_majority(wanted.digest)
         sha256, chunked = await _sha256_of(api.services.blobs, wanted.digest), wanted.digest
     key, values = idempotency_key(request), (wanted.name, wanted.kind, sha256, size, wanted.by, now())
-    return await _append(api, request, AddCode(key, *values, wanted.requirements, chunked=chunked))
+    return await _append(api, request, AddCode(key, *values, wanted.requirements, chunked=chunked, lock=wanted.lock))
 
 
 async def _sha256_of(blobs: BlobService, digest: str) -> str:

@@ -17,7 +17,7 @@ from depalma.master.state.hosts import KEEP_ACKNOWLEDGEMENTS, KEEP_RUNS, CodeLag
 from depalma.master.state.job_tasks import MAX_ERROR
 from depalma.master.state.steps import Steps, batches
 from depalma.master.state.task_states import FAILED, QUEUED
-from depalma.model.software.code_tree import ARCHIVE_KINDS, COMMAND, EMPTY, CodeEntry, command_digest
+from depalma.model.software.code_tree import ARCHIVE_KINDS, COMMAND, EMPTY, CodeEntry, command_digest, lock_of
 
 _MAX_WORDS_BYTES = 65_536
 _MAX_TIMEOUT_S = 7 * 86_400.0
@@ -34,7 +34,7 @@ def add_code(state: ClusterState, command: AddCode) -> Applied | LogCommandRejec
     if command.rollback_of or command.kind == EMPTY:
         return _roll_back(state, command)
     wrong = _command_problem(command) if command.kind == COMMAND else _archive_problem(command)
-    return wrong or _append(state, command)
+    return wrong or _lock_problem(state, command) or _append(state, command)
 
 
 def _archive_problem(command: AddCode) -> LogCommandRejected | None:
@@ -47,6 +47,18 @@ def _archive_problem(command: AddCode) -> LogCommandRejected | None:
     wrong = wrong or bad_digest("digest", command.digest) or range_problem("size_bytes", command.size_bytes, 0, 1 << 50)
     wrong = wrong or (bad_digest("chunked", command.chunked) if command.chunked else None)
     return wrong or (bad_digest("requirements", command.requirements) if command.requirements else None)
+
+
+def _lock_problem(state: ClusterState, command: AddCode) -> LogCommandRejected | None:
+    """Refuses a lock with invalid digests, or that was not made of exactly the requirements of the new tree."""
+    if (lock := command.lock) is None:
+        return None
+    if not command.requirements:
+        return bad_field("lock", lock.environment, "nothing without requirements")
+    others = {entry.requirements for name, entry in state.code_in_force().items() if name != command.name}
+    if set(lock.requirements) != {command.requirements, *others} - {""}:
+        return LogCommandRejected("stale_lock", "the requirements of the code log have changed meanwhile; add it again")
+    return next(filter(None, (bad_digest("lock", digest) for digest in lock.blobs)), None)
 
 
 def _command_problem(command: AddCode) -> LogCommandRejected | None:
@@ -93,9 +105,12 @@ def entry_to_restore(state: ClusterState, index: int) -> CodeEntry | LogCommandR
 def _append(state: ClusterState, command: AddCode) -> Applied:
     """Appends a validated entry to the code log, unless the same content is in force under its name.
     Answers the index."""
-    entry = None
+    entry, lock = None, command.lock
     if not command.rollback_of and command.kind in ARCHIVE_KINDS:
-        entry = state.code_in_force().get(command.name)
+        tree = state.code_in_force()
+        entry = tree.get(command.name)
+        if entry is not None and entry.requirements and entry.requirements == command.requirements:
+            lock = lock or lock_of(tree)  # Editing code installs nothing.
     content = (command.digest, command.kind, command.requirements)
     if entry is None or (entry.digest, entry.kind, entry.requirements) != content:
         entry = CodeEntry(
@@ -111,6 +126,7 @@ def _append(state: ClusterState, command: AddCode) -> Applied:
             timeout_s=command.timeout_s,
             rollback_of=command.rollback_of,
             chunked=command.chunked,
+            lock=lock,
         )
         state.code.append(entry)
         detail: Detail = {"code_index": entry.index, "name": entry.name, "digest": entry.digest, "by": entry.added_by}

@@ -92,6 +92,7 @@ def blobs_of_code(state: ClusterState) -> set[str]:
     """Returns the digests of the blobs that the code log names."""
     found = {entry.blob for entry in state.code if entry.kind in ARCHIVE_KINDS}
     found.update(entry.requirements for entry in state.code if entry.requirements)
+    found.update(digest for entry in state.code if entry.lock for digest in entry.lock.blobs)
     return found
 
 

@@ -38,7 +38,9 @@ class Host:
     def __init__(self, root: Path) -> None:
         self.masters: Any = Masters()
         self.directory = CodeDirectory(root / "agent")
-        self.sync = CodeLogReplay(self.directory, self.masters, Environments(self.directory, self.masters, None, 1))  # type: ignore[arg-type]
+        self.sync = CodeLogReplay(
+            self.directory, self.masters, Environments(self.directory, self.masters, None, None, 1)
+        )  # type: ignore[arg-type]
         self._source = root / "m.py"
 
     def entry(self, index: int, text: str, *, there: bool = True, **fields: Any) -> CodeEntry:
