@@ -63,6 +63,7 @@ from depalma.agent.ports.feature import PortsFeature
 from depalma.agent.progress.tracker import ProgressTracker
 from depalma.agent.projects.environments import ProjectEnvironments
 from depalma.agent.projects.feature import ProjectFeature
+from depalma.agent.projects.installer_runs import InstallerRuns
 from depalma.agent.runner import Runner
 from depalma.agent.sampler import Sampler
 from depalma.agent.sandboxes.homes import Homes
@@ -230,10 +231,9 @@ class AgentParts:
         self.environments = ProjectEnvironments(
             self._root,
             self._core,
-            self.host_commands,
+            self._installer,
             self.runner.directories,
             self.blobs,
-            self._inputs.trees,
             HostImages(self._root, self._images, self.host_commands, self.blobs, self.runner.replace_workers_in),
             self.session.send,
             self._deliver,
@@ -251,7 +251,9 @@ class AgentParts:
     def _make_code_reconciler(self) -> CodeReconciler:
         self.host_commands = HostCommands(self._root, self._host.name, self.link)
         directory = CodeDirectory(self._root)
-        environments = Environments(directory, self.blobs, self.host_commands, self._settings.environments_kept)
+        self._installer = InstallerRuns(self._root, self.host_commands, self.blobs, self._inputs.trees)
+        kept = self._settings.environments_kept
+        environments = Environments(directory, self.blobs, self.host_commands, self._installer, kept)
         sync = CodeLogReplay(directory, self.blobs, environments)
         limit_bytes = self._settings.output_limit_bytes
         return CodeReconciler(

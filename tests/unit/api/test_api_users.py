@@ -384,6 +384,20 @@ async def test_a_user_adds_no_code_at_which_every_host_would_fail(lab: Lab) -> N
     assert (await lab("bob", "POST /v1/code", body, 400))["detail"].startswith("digest: ")
 
 
+async def test_a_user_keeps_the_requirements_of_her_code_but_brings_no_lock(
+    lab: Lab, tmp_path: Path, monkeypatch: Any
+) -> None:
+    monkeypatch.setattr("depalma.master.api.code_names.ASK_S", 0.0)  # h1 has no agent
+    (tmp_path / "hers.py").touch()
+    digest = await lab.upload("ann", archive.pack(tmp_path / "hers.py")[2])
+    plain = {"name": "hers.py", "kind": "module", "digest": digest, "size_bytes": 0}
+    needy = plain | {"requirements": digest}
+    locked = needy | {"lock": {"requirements": [digest], "python": "3.14", "environment": digest}}
+
+    tries = ("ann", plain), ("ada", locked), ("ann", needy), ("ann", locked)
+    assert [(await lab.raw(who, "POST", "/v1/code", body))[0] for who, body in tries] == [201, 201, 201, 403]
+
+
 async def test_a_name_in_the_code_log_is_of_whoever_was_first(lab: Lab, tmp_path: Path, monkeypatch: Any) -> None:
     monkeypatch.setattr("depalma.master.api.code_names.ASK_S", 0.0)  # h1 has no agent
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from depalma.master.state.commands.base import LogCommand
+from depalma.model.software.code_tree import CodeLock
 
 
 class AddCode(LogCommand, frozen=True, tag="code.add"):
@@ -21,6 +22,7 @@ class AddCode(LogCommand, frozen=True, tag="code.add"):
     timeout_s: float = 0.0
     rollback_of: int = 0
     chunked: str = ""
+    lock: CodeLock | None = None
 
 
 class AckCode(LogCommand, frozen=True, tag="code.ack"):
