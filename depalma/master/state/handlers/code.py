@@ -17,7 +17,15 @@ from depalma.master.state.hosts import KEEP_ACKNOWLEDGEMENTS, KEEP_RUNS, CodeLag
 from depalma.master.state.job_tasks import MAX_ERROR
 from depalma.master.state.steps import Steps, batches
 from depalma.master.state.task_states import FAILED, QUEUED
-from depalma.model.software.code_tree import ARCHIVE_KINDS, COMMAND, EMPTY, CodeEntry, command_digest, lock_of
+from depalma.model.software.code_tree import (
+    ARCHIVE_KINDS,
+    COMMAND,
+    EMPTY,
+    CodeEntry,
+    command_digest,
+    lock_of,
+    requirements_of,
+)
 
 _MAX_WORDS_BYTES = 65_536
 _MAX_TIMEOUT_S = 7 * 86_400.0
@@ -55,8 +63,8 @@ def _lock_problem(state: ClusterState, command: AddCode) -> LogCommandRejected |
         return None
     if not command.requirements:
         return bad_field("lock", lock.environment, "nothing without requirements")
-    others = {entry.requirements for name, entry in state.code_in_force().items() if name != command.name}
-    if set(lock.requirements) != {command.requirements, *others} - {""}:
+    others = {name: entry for name, entry in state.code_in_force().items() if name != command.name}
+    if sorted(lock.requirements) != sorted({command.requirements, *requirements_of(others)}):
         return LogCommandRejected("stale_lock", "the requirements of the code log have changed meanwhile; add it again")
     return next(filter(None, (bad_digest("lock", digest) for digest in lock.blobs)), None)
 
