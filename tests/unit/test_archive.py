@@ -8,6 +8,8 @@ import io
 import os
 import re
 import resource
+import subprocess
+import sys
 import tarfile
 import zipfile
 from collections.abc import Callable
@@ -208,6 +210,17 @@ def test_what_cannot_be_packed_is_named(tmp_path: Path, make: Callable[[Path], P
 
     with pytest.raises(ArchiveError, match=words):
         pack(make(tmp_path))
+
+
+def test_a_directory_that_cannot_be_read_is_not_left_out_in_silence(package: Path) -> None:
+    (package / "sub").chmod(0)
+    obeying_modes = ["setpriv", "--bounding-set", "-dac_override,-dac_read_search"] if os.geteuid() == 0 else []
+    program = f"import pathlib; from depalma.common.files.archive import pack; pack(pathlib.Path({str(package)!r}))"
+
+    done = subprocess.run([*obeying_modes, sys.executable, "-c", program], capture_output=True, text=True, check=False)
+
+    (package / "sub").chmod(0o700)
+    assert "sub: a directory that cannot be entered" in done.stderr
 
 
 def touched(path: Path) -> Path:

@@ -19,7 +19,7 @@ from depalma.common.files import whole_files
 from depalma.common.files.archive import pack
 from depalma.model import Payload
 from depalma.model.software.code_tree import CodeEntry, CodeLock, code_tree_at, requirements_of
-from depalma.model.software.requirements import as_sent, check
+from depalma.model.software.requirements import as_sent
 
 
 def packed(
@@ -29,10 +29,7 @@ def packed(
 
     Errors: ArchiveError, BadRequirements.
     """
-    needs = b""
-    if requirements is not None:
-        needs = as_sent(whole_files.read(requirements), str(requirements))
-        check(needs, str(requirements))
+    needs = b"" if requirements is None else as_sent(whole_files.read(requirements), str(requirements))
     return *pack(Path(path), name), needs
 
 

@@ -98,28 +98,22 @@ def pack(path: Path, name: str | None = None) -> tuple[str, str, bytes]:
 def _directory_members(root: Path) -> Iterator[tuple[str, Path]]:
     """Yields the name and the path of each file and directory of code that the ignore rules do not leave out.
 
-    Errors: ArchiveError for a special file, a link to a directory, or a link that leads out of `root`.
+    Errors: ArchiveError for a special file, a directory that cannot be read, or a link to a directory or out of `root`.
     """
     rules = _ignore_rules(root / IGNORE_FILE)
     inside = root.resolve()
-    for directory, directories, files in os.walk(root):
-        below = Path(directory).relative_to(root).as_posix()
-        prefix = "" if below == "." else below + "/"
-        directories[:] = sorted(name for name in directories if not rules.leaves_out(prefix + name, is_directory=True))
-        for name in directories:
-            path = Path(directory) / name
-            if path.is_symlink():
-                raise ArchiveError(f"{path}: links to directories are not packed")
-            yield prefix + name, path
-        for name in sorted(files):
-            path = Path(directory) / name
-            if rules.leaves_out(prefix + name, is_directory=False):
-                continue
-            if path.is_symlink() and not path.resolve().is_relative_to(inside):
-                raise ArchiveError(f"{path}: the link leads out of the directory")
-            if not path.is_file():
-                raise ArchiveError(f"{path}: neither a file nor a directory")
-            yield prefix + name, path
+    # A pattern for directories also leaves out a link to one.
+    for found in walker.walk(str(root), lambda name, _: rules.leaves_out(name, is_directory=(root / name).is_dir())):
+        path = Path(found.path)
+        if found.link and path.is_dir():
+            raise ArchiveError(f"{path}: links to directories are not packed")
+        if found.link and not path.resolve().is_relative_to(inside):
+            raise ArchiveError(f"{path}: the link leads out of the directory")
+        if found.is_directory and found.problem:
+            raise ArchiveError(f"{path}: {found.problem}")
+        if not (found.is_directory or path.is_file()):
+            raise ArchiveError(f"{path}: neither a file nor a directory")
+        yield found.name, path
 
 
 def _ignore_rules(file: Path) -> IgnoreRules:

@@ -1,8 +1,6 @@
-"""Checks requirements files that are sent to hosts, and refuses lines that refer to local files. [pure]"""
+"""Checks the requirements files of the code log. Other machines resolve them too, so they name no local file. [pure]"""
 
 from __future__ import annotations
-
-import hashlib
 
 from depalma.errors import DepalmaError
 from depalma.model.text import saved_text
@@ -12,25 +10,17 @@ _LOCAL_OPTIONS = ("-r", "--requirement", "-c", "--constraint", "-e", "--editable
 
 
 class BadRequirements(DepalmaError):
-    """The file names something that only this machine has; the message says the line."""
+    """The file names something that only this machine has, or its packages cannot be locked."""
 
 
 def as_sent(data: bytes, where: str) -> bytes:
-    """Returns a requirements file in plain UTF-8, which every installer reads. Errors: BadRequirements."""
-    try:
-        return saved_text.decode(data, where).encode()
-    except saved_text.BadText as error:
-        raise BadRequirements(str(error)) from error
-
-
-def check(data: bytes, where: str) -> str:
-    """Checks that a requirements file names packages and no local files, and returns its SHA-256.
-
-    Errors: BadRequirements.
-    """
+    """Returns a requirements file in plain UTF-8. Errors: BadRequirements if it names no package, or a local file."""
     if len(data) > _MAX_BYTES:
         raise BadRequirements(f"{where}: {len(data)} bytes given; allowed: at most {_MAX_BYTES}")
-    text = as_sent(data, where).decode()
+    try:
+        text = saved_text.decode(data, where)
+    except saved_text.BadText as error:
+        raise BadRequirements(str(error)) from error
     if not any(line.strip() and not line.strip().startswith("#") for line in text.splitlines()):
         raise BadRequirements(f"{where}: names no requirement")
     for number, line in enumerate(text.splitlines(), 1):
@@ -39,4 +29,4 @@ def check(data: bytes, where: str) -> str:
             raise BadRequirements(f"{where}, line {number}: {line.strip()!r} given; other files are not sent along")
         if word.startswith((".", "~")) or (word.startswith("/") and not word.startswith("//")):
             raise BadRequirements(f"{where}, line {number}: {line.strip()!r} given; a path of this machine is not sent")
-    return hashlib.sha256(data).hexdigest()
+    return text.encode()

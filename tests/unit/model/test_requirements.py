@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import hashlib
-
 import pytest
 
-from depalma.model.software.requirements import BadRequirements, check
+from depalma.model.software.requirements import BadRequirements, as_sent
 
 
-def test_the_digest_is_that_of_the_file() -> None:
+def test_indexes_markers_and_addresses_are_sent_as_they_are() -> None:
     data = (
         b"# tools\n--no-index\n--find-links /srv/wheels\nnumpy==2.1 ; python_version > '3.10'\nurl @ https://x/y.whl\n"
     )
-    assert check(data, "r.txt") == hashlib.sha256(data).hexdigest()
+    assert as_sent(data, "r.txt") == data
 
 
 @pytest.mark.parametrize(
@@ -33,4 +31,4 @@ def test_the_digest_is_that_of_the_file() -> None:
 )
 def test_what_only_this_machine_has_is_refused(data: bytes, words: str) -> None:
     with pytest.raises(BadRequirements, match=words.replace(".", r"\.")):
-        check(data, "r.txt")
+        as_sent(data, "r.txt")
