@@ -10,9 +10,9 @@ from collections.abc import Callable
 
 import depalma
 from depalma.agent.attempt_listener import AttemptListener, Running
-from depalma.agent.code.host_commands import HostCommands
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
+from depalma.agent.host_commands import HostCommands
 from depalma.agent.runner import Runner
 
 

@@ -22,7 +22,6 @@ from depalma.agent.checkpoints.version_store import VersionStore
 from depalma.agent.code.code_directory import CodeDirectory
 from depalma.agent.code.environments import Environments
 from depalma.agent.code.feature import CodeFeature
-from depalma.agent.code.host_commands import HostCommands
 from depalma.agent.code.log_replay import CodeLogReplay
 from depalma.agent.code.reconciler import CodeReconciler
 from depalma.agent.core import events as ev
@@ -43,6 +42,7 @@ from depalma.agent.host.health_checks import HealthChecks
 from depalma.agent.host.incarnations import Incarnations
 from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.host.owner_watch import OwnerWatch
+from depalma.agent.host_commands import HostCommands
 from depalma.agent.hub.feature import HubFeature
 from depalma.agent.idle_tasks import IdleTasks
 from depalma.agent.images.directory import ImageDirectory

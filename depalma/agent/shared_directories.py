@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from depalma.agent.code.host_commands import HostCommands, Interrupted
+from depalma.agent.host_commands import HostCommands, Interrupted
 from depalma.agent.monitor import same_directory
 from depalma.agent.sandboxes.task_directories import TaskDirectories
 from depalma.model.data.submit_directory import ANSWER_S

@@ -23,8 +23,8 @@ import msgspec
 import depalma
 from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.code.code_directory import CodeDirectory
-from depalma.agent.code.host_commands import HostCommands, Interrupted
 from depalma.agent.environments.directory import BROUGHT, DESCRIPTION, UNLOCKED
+from depalma.agent.host_commands import HostCommands, Interrupted
 from depalma.agent.projects.installer_runs import InstallerRuns
 from depalma.errors import DepalmaError
 from depalma.model.software.code_tree import CodeEntry, CodeLock, lock_of, requirements_of

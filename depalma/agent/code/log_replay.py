@@ -17,7 +17,7 @@ from msgspec import Struct
 from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.code.code_directory import CodeDirectory
 from depalma.agent.code.environments import CommandFailed, Environments
-from depalma.agent.code.host_commands import Interrupted
+from depalma.agent.host_commands import Interrupted
 from depalma.errors import ArchiveError, DepalmaError
 from depalma.model.software.code_tree import (
     ARCHIVE_KINDS,

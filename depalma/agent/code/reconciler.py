@@ -7,13 +7,13 @@ import logging
 from collections.abc import Callable
 
 from depalma.agent.code.environments import CommandFailed, EnvironmentFailed
-from depalma.agent.code.host_commands import Interrupted
 from depalma.agent.code.log_replay import CodeLogReplay, EntryApplied, EntryFailed
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.needs import CodeNeed
 from depalma.agent.directory.agent_directory import cut
 from depalma.agent.host.host_facts import printable
+from depalma.agent.host_commands import Interrupted
 from depalma.agent.pace import until_wakeup_s
 from depalma.errors import DepalmaError
 from depalma.model.protocols.agents import CodeAcknowledged, CodeProblem, FromAgent

@@ -15,9 +15,9 @@ from pathlib import Path
 from weakref import WeakValueDictionary
 
 from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable
-from depalma.agent.code.host_commands import HostCommands
 from depalma.agent.environments.directory import EnvironmentDirectory
 from depalma.agent.host.host_facts import printable
+from depalma.agent.host_commands import HostCommands
 from depalma.agent.images.directory import ARCHIVE, ImageDirectory
 from depalma.agent.images.installation import ImageInstallation
 from depalma.agent.images.runtime import ImageRuntime

@@ -15,10 +15,10 @@ from pathlib import Path
 import msgspec
 
 from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable
-from depalma.agent.code.host_commands import HostCommandResult, HostCommands
 from depalma.agent.directory.untrusted_files import open_regular
 from depalma.agent.environments.directory import EXIT_CODES
 from depalma.agent.environments.network_variables import network_variables, withheld_variables
+from depalma.agent.host_commands import HostCommandResult, HostCommands
 from depalma.agent.images import tools
 from depalma.agent.images.directory import ORDER, PROGRESS, ROOT, ImageDirectory, UnpackOrder
 from depalma.agent.images.launcher import CANNOT_ENTER, HOST

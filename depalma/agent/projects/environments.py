@@ -17,13 +17,13 @@ from typing import NamedTuple
 
 from depalma.agent.blobs.blob_cache import Derived
 from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable
-from depalma.agent.code.host_commands import Interrupted
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.directory.disk_space import shortage
 from depalma.agent.environments import pythons
 from depalma.agent.environments.directory import EXIT_CODES, FROM_OTHER_HOST, EnvironmentDirectory, users_with_files
 from depalma.agent.host.host_facts import printable
+from depalma.agent.host_commands import Interrupted
 from depalma.agent.images.host_images import HostImages
 from depalma.agent.images.installation import NotInstalled
 from depalma.agent.projects.installer_runs import InstallerRuns

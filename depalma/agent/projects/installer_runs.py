@@ -10,10 +10,10 @@ from pathlib import Path
 
 from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.blobs.trees import FETCH_FOR_S, HostTrees
-from depalma.agent.code.host_commands import HostCommandResult, HostCommands
 from depalma.agent.environments import pythons
 from depalma.agent.environments.directory import BROUGHT, DESCRIPTION, EXIT_CODES, runtime_directory
 from depalma.agent.environments.network_variables import network_variables, without_logins
+from depalma.agent.host_commands import HostCommandResult, HostCommands
 
 _INSTALLER = os.path.join(os.path.dirname(__file__), "installer.py")
 _INSTALL_FOR_S = 6 * 3600.0

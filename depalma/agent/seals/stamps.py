@@ -15,8 +15,8 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
-from depalma.agent.code.host_commands import HostCommands, Interrupted
 from depalma.agent.directory.untrusted_files import open_regular
+from depalma.agent.host_commands import HostCommands, Interrupted
 from depalma.agent.sandboxes.task_directories import TaskDirectories
 from depalma.agent.seals import stamping
 from depalma.model.protocols.agents import Answer, AskStamps, StampsAnswer
