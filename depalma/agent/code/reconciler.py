@@ -7,13 +7,13 @@ import logging
 from collections.abc import Callable
 
 from depalma.agent.code.environments import CommandFailed, EnvironmentFailed
-from depalma.agent.code.host_commands import Interrupted
 from depalma.agent.code.log_replay import CodeLogReplay, EntryApplied, EntryFailed
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.needs import CodeNeed
 from depalma.agent.directory.agent_directory import cut
 from depalma.agent.host.host_facts import printable
+from depalma.agent.host_commands import Interrupted
 from depalma.agent.pace import until_wakeup_s
 from depalma.errors import DepalmaError
 from depalma.model.protocols.agents import CodeAcknowledged, CodeProblem, FromAgent
@@ -167,15 +167,14 @@ class CodeReconciler:
         if not self.sync.directory.index:
             return
         environments = self.sync.environments
-        kept = {environments.lock_of(needs) for i in self._in_use() if (needs := self.sync.requirements(i))}
-        gone = set(await asyncio.to_thread(environments.evict, kept))
+        gone = await asyncio.to_thread(environments.evict, set(map(self.sync.environment_of, self._in_use())))
         if not gone:
             return
-        log.info("environments removed: %s", ", ".join(sorted(gone)))
+        log.info("environments removed: %s", ", ".join(sorted(path.name for path in gone)))
         for need in [need for need in self._core.needs if isinstance(need, CodeNeed)]:
-            needs = self.sync.requirements(need.index)
-            if needs and environments.lock_of(needs) in gone:
+            if self.sync.environment_of(need.index) in gone:
                 self._deliver(ev.Evicted(need))
+        await environments.prune()
 
 
 def pause_after(took_s: float, before_s: float) -> float:
