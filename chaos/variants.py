@@ -17,7 +17,8 @@ from depalma.master.leader.leases import Leases
 from depalma.master.state.commands import AnyLogCommand, Applied, CommitCheckpoint, LogCommandRejected
 from depalma.master.state.commands.base import Origin
 from depalma.master.state.handlers import checkpoints
-from depalma.master.state.machine import ClusterStateMachine, Outcome
+from depalma.master.state.handlers.table import Outcome
+from depalma.master.state.machine import ClusterStateMachine
 from depalma.master.state.steps import Steps
 from depalma.model import HostFacts
 

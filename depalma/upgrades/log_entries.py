@@ -26,6 +26,7 @@ from depalma.master.state.commands import (
     RetryJobs,
 )
 from depalma.master.state.commands.base import Origin
+from depalma.master.state.handlers.table import handler
 from depalma.upgrades.host_sentences import problem_in
 from depalma.upgrades.mail_sentences import says_dropped
 from depalma.upgrades.values import upgraded
@@ -60,7 +61,8 @@ class _EntryOfRelease7(LogEntry, frozen=True, tag="0.7"):
 
 
 #: Kinds that have become one with another.
-MERGED_KINDS: tuple[type[LogCommand], ...] = (_AppendCode, _RetryWithDependents, _AssignNested)
+_MERGED_KINDS = (_AppendCode, _RetryWithDependents, _AssignNested)
+FORMER_KINDS: tuple[type[LogCommand], ...] = (RaiseFeatureLevel, *_MERGED_KINDS)
 _ARRAY_32 = b"\xdd"
 _command: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(
     AnyLogCommand | RaiseFeatureLevel | _AppendCode | _RetryWithDependents | _AssignNested
@@ -83,7 +85,7 @@ def decode(data: bytes) -> tuple[LogEntry, int | None]:
 def _decode_bare(data: bytes) -> LogEntry:
     bare, origin = _split_origin(data)
     command = _command.decode(bare)
-    if origin is not None and isinstance(command, MERGED_KINDS):
+    if origin is not None and isinstance(command, _MERGED_KINDS):
         origin = replace(origin, action=str(command.__struct_config__.tag))  # The audit log has it under that name.
     match command:
         case _AppendCode():
@@ -102,6 +104,7 @@ def _decode_bare(data: bytes) -> LogEntry:
     return LogEntry(upgraded(command), origin)
 
 
+@handler
 def raise_feature_level(state: ClusterState, command: RaiseFeatureLevel) -> Applied | LogCommandRejected:
     """Lets the rules of a release begin, unless the cluster has got another master meanwhile. Answers the release."""
     not_asked = sorted(state.masters.keys() - set(command.masters))

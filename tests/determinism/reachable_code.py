@@ -49,9 +49,11 @@ class Module:
         tree = ast.parse(self.source)
         self.parents = {child: node for node in ast.walk(tree) for child in ast.iter_child_nodes(node)}
         self.imports: dict[str, str] = {}
+        self.star_imports: list[str] = []
         for node in self.parents:
             if isinstance(node, ast.ImportFrom):
                 assert not node.level, f"{path}: relative imports are not followed"
+                self.star_imports += [str(node.module) for alias in node.names if alias.name == "*"]
                 self.imports |= {alias.asname or alias.name: f"{node.module}.{alias.name}" for alias in node.names}
             elif isinstance(node, ast.Import):
                 for alias in node.names:
@@ -99,12 +101,13 @@ def _resolve(root: Path, full_name: str) -> list[Definition]:
         return []
     if name in module.imports:
         return _resolve(root, module.imports[name])
-    return [*module.definitions.get(name, ()), *module.definitions.get("<module>", ())]
+    starred = [found for other in module.star_imports for found in _resolve(root, f"{other}.{name}")]
+    return [*module.definitions.get(name, ()), *module.definitions.get("<module>", ()), *starred]
 
 
-def reachable_from(root: Path, full_name: str) -> list[Definition]:
-    """Returns all code below the directory `root` that a function, or any method of a class, can reach."""
-    pending = _resolve(root, full_name)
+def reachable_from(root: Path, *full_names: str) -> list[Definition]:
+    """Returns all code below the directory `root` that these functions, or any method of these classes, can reach."""
+    pending = [definition for full_name in full_names for definition in _resolve(root, full_name)]
     attributes = {name for start in pending for name, _ in start.methods()}
     unused_methods: dict[str, list[Definition]] = defaultdict(list)
     reached: dict[Definition, None] = {}

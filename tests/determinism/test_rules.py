@@ -11,6 +11,8 @@ from pathlib import Path
 import pytest
 
 from depalma.master.state.commands import encode
+from depalma.master.state.handlers.table import HANDLERS
+from depalma.master.state.machine import ClusterStateMachine
 from tests.determinism.expression_types import ExpressionTypes
 from tests.determinism.planted_commands import new_stage, planted_history
 from tests.determinism.reachable_code import Definition, reachable_from
@@ -32,6 +34,9 @@ EXEMPT = {
     "handlers.job_control._detail": ["{name}", "{number}"],
     "handlers.validation._ranges_problem": ["{(default if default == low - 1 else low)}"],
     "queue.host_index.HostIndex.of": ["int(job_class.fitting)"],
+    # These find the handlers when the program starts.
+    "machine.<module>": ["importlib.import_module", "pkgutil.iter_modules"],
+    "handlers.table.handler": ["Format.FORWARDREF"],
     # These make snapshots independent of the byte order.
     "completions.Completions.extend": ["sys.byteorder"],
     "completions._little": ["sys.byteorder"],
@@ -63,7 +68,8 @@ SAMPLE_PARAMETERS = "text: str, number: float, names: set[str], error: ValueErro
 
 @pytest.fixture(scope="module")
 def reachable() -> list[Definition]:
-    return reachable_from(ROOT, "depalma.master.state.machine.ClusterStateMachine")
+    starts = (ClusterStateMachine, *HANDLERS.values())
+    return reachable_from(ROOT, *(f"{each.__module__}.{each.__name__}" for each in starts))
 
 
 @pytest.fixture(scope="module")

@@ -14,49 +14,20 @@ replicas differ for ever.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final
+import importlib
+import pkgutil
+from collections.abc import Iterable, Iterator
+from typing import Final, get_args
 
 import msgspec
 
 from depalma.errors import DepalmaError
-from depalma.master.state import commands
+from depalma.master.state import commands, handlers
 from depalma.master.state.audit import entry_of
 from depalma.master.state.cluster_state import Changes, ClusterState
-from depalma.master.state.commands import AnyLogCommand, Applied, AssignOutcome, LogCommand, LogCommandRejected
+from depalma.master.state.commands import AnyLogCommand, Applied, AssignOutcome, LogCommandRejected
 from depalma.master.state.commands.base import Origin
-from depalma.master.state.handlers import (
-    assigning,
-    attempt_leases,
-    checkpoints,
-    code,
-    data_sets,
-    dependents,
-    draining,
-    exec,
-    finishing,
-    found_checkpoints,
-    graphs,
-    groups,
-    host_lifecycle,
-    host_settings,
-    job_control,
-    joining,
-    kept_workers,
-    lost_results,
-    masters,
-    owners,
-    pruning,
-    reuse,
-    schedules,
-    scheduling_policy,
-    storage,
-    submissions,
-    task_cancellation,
-    timers,
-    users,
-    webhooks,
-)
+from depalma.master.state.handlers.table import HANDLERS, Outcome
 from depalma.master.state.handlers.validation import common_problem
 from depalma.master.state.outbox import collect
 from depalma.master.state.request_dedup import ForgottenAnswer
@@ -65,104 +36,11 @@ from depalma.master.state.steps import Steps, at_once
 from depalma.model.machines.releases import RELEASE, release_name
 from depalma.upgrades import log_entries
 
-Outcome = Applied | LogCommandRejected
-#: A handler whose work grows with the command or with the state returns steps.
-_Handler = Callable[[ClusterState, Any], Outcome | Steps[Outcome]]
+# Importing a module enters its handlers in `HANDLERS`. That is only used for look-ups, so their order does not matter.
+for _module in pkgutil.iter_modules(handlers.__path__):
+    importlib.import_module(f"{handlers.__name__}.{_module.name}")
 
-_HANDLERS: Final[dict[type[LogCommand], _Handler]] = {
-    commands.SubmitJob: submissions.submit_job,
-    commands.AddTasks: submissions.add_tasks,
-    commands.AddFileTasks: submissions.add_file_tasks,
-    commands.CloseJob: submissions.close_job,
-    commands.CancelJobs: submissions.cancel_jobs,
-    commands.StoreLeftFiles: submissions.store_left_files,
-    commands.RemoveJobs: submissions.remove_jobs,
-    commands.CancelTasks: task_cancellation.cancel_tasks,
-    commands.ForgetJobs: submissions.forget_jobs,
-    commands.AssignTasks: assigning.assign,
-    commands.StartTasks: assigning.start_tasks,
-    commands.FinishTasks: finishing.finish_tasks,
-    commands.AddHost: host_lifecycle.add_host,
-    commands.HostUp: host_lifecycle.host_up,
-    commands.HostSuspect: host_lifecycle.host_suspect,
-    commands.HostRecovered: host_lifecycle.host_recovered,
-    commands.HostLost: host_lifecycle.host_lost,
-    commands.RetireWorkers: kept_workers.retire_workers,
-    commands.ReleaseWorkers: kept_workers.release_workers,
-    commands.ExtendLeases: attempt_leases.extend_leases,
-    commands.LoseAttempts: attempt_leases.lose_some_attempts,
-    commands.AwaitRoom: storage.await_room,
-    commands.SetStorageHolds: storage.set_storage_holds,
-    commands.NoteCards: owners.note_cards,
-    commands.NoteEnvironments: code.note_environments,
-    commands.FailQueuedTasks: code.fail_queued_tasks,
-    commands.ReuseTasks: reuse.reuse_tasks,
-    commands.AddCode: code.add_code,
-    commands.AckCode: code.ack_code,
-    commands.ChangeMasters: masters.change_masters,
-    commands.NoteFailedBackup: masters.note_failed_backup,
-    commands.RecomputeResult: lost_results.recompute_result,
-    commands.RequeueTasks: task_cancellation.requeue_tasks,
-    commands.ReachRungs: pruning.reach_rungs,
-    commands.PruneTasks: pruning.prune_tasks,
-    commands.CommitCheckpoint: checkpoints.commit_checkpoint,
-    commands.AdoptCheckpoints: found_checkpoints.adopt_checkpoints,
-    commands.SetHost: host_settings.set_host,
-    commands.RemoveHost: host_settings.remove_host,
-    commands.DrainHost: draining.drain_host,
-    commands.NoteCopies: draining.note_copies,
-    commands.UndrainHost: draining.undrain_host,
-    commands.SetGroup: groups.set_group,
-    commands.AddToGroup: groups.add_to_group,
-    commands.RemoveGroup: groups.remove_group,
-    commands.FailCode: code.fail_code,
-    commands.LagCode: code.lag_code,
-    commands.SetOwner: owners.set_owner,
-    commands.NoteOwner: owners.note_owner,
-    commands.HoldJobs: job_control.hold_jobs,
-    commands.ReleaseJobs: job_control.release_jobs,
-    commands.SuspendJobs: job_control.suspend_jobs,
-    commands.ResumeJobs: job_control.resume_jobs,
-    commands.AddDataSet: data_sets.add_data_set,
-    commands.RemoveDataSet: data_sets.remove_data_set,
-    commands.SetDataSet: data_sets.set_data_set,
-    commands.AddSchedule: schedules.add_schedule,
-    commands.RemoveSchedule: schedules.remove_schedule,
-    commands.TickSchedule: schedules.tick_schedule,
-    commands.PassTime: timers.pass_time,
-    commands.SubmitGraph: graphs.submit_graph,
-    commands.SetJobs: job_control.set_jobs,
-    commands.RetryJobs: dependents.retry_with_dependents,
-    commands.QueueMail: webhooks.queue_mail,
-    commands.ExecTask: exec.exec_task,
-    commands.AddWebhook: webhooks.add_webhook,
-    commands.SetWebhook: webhooks.set_webhook,
-    commands.RemoveWebhook: webhooks.remove_webhook,
-    commands.ReplayWebhook: webhooks.replay_webhook,
-    commands.TryWebhook: webhooks.try_webhook,
-    commands.DeliverWebhooks: webhooks.deliver_webhooks,
-    commands.InviteHost: joining.invite_host,
-    commands.JoinHost: joining.join_host,
-    commands.RevokeHost: joining.revoke_host,
-    commands.AddUser: users.add_user,
-    commands.SetUser: users.set_user,
-    commands.RemoveUser: users.remove_user,
-    commands.AddToken: users.add_token,
-    commands.RevokeTokens: users.revoke_tokens,
-    commands.NoteTokenUses: users.note_token_uses,
-    commands.AddSignIn: users.add_sign_in,
-    commands.EndSignIn: users.end_sign_in,
-    commands.SetHostUser: users.set_host_user,
-    commands.PauseHost: users.pause_host,
-    commands.UnpauseHost: users.unpause_host,
-    commands.SetLimit: scheduling_policy.set_limit,
-    commands.SetShare: scheduling_policy.set_share,
-    commands.SetSchedulingPolicy: scheduling_policy.set_order,
-    commands.SetQuota: scheduling_policy.set_quota,
-    commands.AssignGang: assigning.assign,
-    log_entries.RaiseFeatureLevel: log_entries.raise_feature_level,
-}
-_KINDS: Final = frozenset(kind.__struct_config__.tag for kind in (*_HANDLERS, *log_entries.MERGED_KINDS))
+_KINDS: Final = frozenset(kind.__struct_config__.tag for kind in (*get_args(AnyLogCommand), *log_entries.FORMER_KINDS))
 #: These frequent commands do not change which hosts fit a job, so the index of hosts is not updated after them.
 #: A host that is removed when its last attempt ends is taken out of the index by the code that removes it.
 _OF_TASKS: Final = frozenset(
@@ -210,7 +88,7 @@ def _apply_in_steps(state: ClusterState, command: AnyLogCommand, origin: Origin 
     state.dedup.now = state.version = state.version + 1
     outcome: Applied | LogCommandRejected
     try:
-        work = common_problem(command.at, getattr(command, "request", "")) or _HANDLERS[type(command)](state, command)
+        work = common_problem(command.at, getattr(command, "request", "")) or HANDLERS[type(command)](state, command)
         outcome = work if isinstance(work, Outcome) else (yield from work)
     except ForgottenAnswer as refusal:
         outcome = LogCommandRejected(refusal.code, str(refusal))

@@ -15,7 +15,9 @@ import msgspec
 import pytest
 
 from depalma.master.state import commands as c
+from depalma.master.state.handlers.table import HANDLERS, handler
 from depalma.master.state.queries.events import KINDS
+from depalma.upgrades.log_entries import FORMER_KINDS, RaiseFeatureLevel
 from tests.unit.state.conftest import Bench
 from tests.unit.state.fuzzed_values import fuzzed
 from tests.unit.state.kind_examples import ACCEPTED, AGAIN, EVENTS, NEVER_REFUSED, REFUSED, set_stage
@@ -45,6 +47,21 @@ def another(first: Any) -> Any:
 def stage(first_stage: Any) -> Any:
     """A bench of the test's own, with a bit of everything."""
     return another(first_stage)
+
+
+def test_every_kind_of_command_has_a_handler_and_a_tag_of_its_own() -> None:
+    """Also among the former kinds, which old logs hold."""
+    assert set(HANDLERS) == {*EVERY, RaiseFeatureLevel}, "mark the function that applies it with @handler"
+    tags = [kind.__struct_config__.tag for kind in (*EVERY, *FORMER_KINDS)]
+    assert len(set(tags)) == len(tags)
+
+
+def test_a_second_handler_is_refused() -> None:
+    def close_again(state: object, command: c.CloseJob) -> c.Applied:
+        return c.Applied()
+
+    with pytest.raises(TypeError, match=r"CloseJob.* has two handlers"):
+        handler(close_again)
 
 
 def test_every_kind_of_command_has_an_example_that_is_accepted_and_one_that_is_refused() -> None:

@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from msgspec import Struct
 
 from depalma.model import AttemptRef
 
 
 class LogCommand(Struct, frozen=True, array_like=True, gc=False):
-    """Base of all commands."""
+    """Base of all commands. Each has a tag of its own, and a function in `handlers/` that is marked `@handler`."""
+
+    if TYPE_CHECKING:  # Each command declares this field itself, since its place among the fields is stored.
+
+        @property
+        def at(self) -> float:
+            """The proposer's time."""
 
 
 class Origin(Struct, frozen=True, array_like=True, gc=False):

@@ -20,6 +20,7 @@ from depalma.master.state.commands import (
 from depalma.master.state.event_log import Detail
 from depalma.master.state.handlers.host_lifecycle import unknown_host
 from depalma.master.state.handlers.kept_workers import join_worker, open_worker
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.hosts import Host
 from depalma.master.state.job_record import GangRun
 from depalma.master.state.jobs import Attempt, Job
@@ -268,6 +269,7 @@ def _gpus_of_members(job: Job, host: Host, command: AssignGang, members: int) ->
     return chosen
 
 
+@handler
 def assign(state: ClusterState, command: AssignTasks | AssignGang) -> Applied | LogCommandRejected:
     """Applies an assignment. A `nested` one does not count the tasks that wait for their own children.
 
@@ -293,6 +295,7 @@ def _stale_term(state: ClusterState, term: int) -> LogCommandRejected:
     return LogCommandRejected("stale_term", f"assigned by a leader of term {term}, term {state.term} has begun")
 
 
+@handler
 def start_tasks(state: ClusterState, command: StartTasks) -> Applied | LogCommandRejected:
     """Marks assigned attempts as running. Those that are not live on this incarnation of the host are answered as
     stale.

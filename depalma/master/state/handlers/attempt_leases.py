@@ -8,11 +8,13 @@ from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import Applied, ExtendLeases, LogCommandRejected, LoseAttempts
 from depalma.master.state.handlers.finishing import lose_attempts
 from depalma.master.state.handlers.host_lifecycle import refusal_for, unknown_host
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field
 from depalma.master.state.steps import Steps
 from depalma.model.jobs import MAX_SURVIVE_S
 
 
+@handler
 def extend_leases(state: ClusterState, command: ExtendLeases) -> Applied | LogCommandRejected:
     """Extends the leases of attempts. A lease never shrinks, since the agent may rely on any that it was granted."""
     host = state.hosts.get(command.host)
@@ -30,6 +32,7 @@ def extend_leases(state: ClusterState, command: ExtendLeases) -> Applied | LogCo
     return Applied(None, state.version)
 
 
+@handler
 def lose_some_attempts(state: ClusterState, command: LoseAttempts) -> Steps[Applied | LogCommandRejected]:
     """Ends the named attempts as lost, while the host's others go on. Answers Applied(number of attempts lost)."""
     host = state.hosts.get(command.host)

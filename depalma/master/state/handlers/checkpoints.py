@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import Applied, CommitCheckpoint, LogCommandRejected
 from depalma.master.state.handlers import rank_files
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_digest, range_problem
 from depalma.master.state.jobs import Attempt, Job
 from depalma.master.state.queue.gangs import checkpoint_owner, committing_members, gang_of
@@ -32,6 +33,7 @@ _UNPAIRED_EXIT = CommitWarning(
 )
 
 
+@handler
 def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied | LogCommandRejected:
     """Takes a checkpoint of a live attempt. It counts as soon as all members of the task's gang have one."""
     job_id, index, number = command.attempt

@@ -12,6 +12,7 @@ from depalma.master.state.commands import AckCode, AddCode, Applied, FailCode, L
 from depalma.master.state.commands.code import FailQueuedTasks, NoteEnvironments
 from depalma.master.state.event_log import Detail
 from depalma.master.state.handlers.host_lifecycle import refusal_for, unknown_host
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_digest, bad_field, code_name_problem, range_problem
 from depalma.master.state.hosts import KEEP_ACKNOWLEDGEMENTS, KEEP_RUNS, CodeLag, CodeRun, Host
 from depalma.master.state.job_tasks import MAX_ERROR
@@ -25,6 +26,7 @@ _MAX_TIMEOUT_S = 7 * 86_400.0
 MAX_TEXT = 4096
 
 
+@handler
 def add_code(state: ClusterState, command: AddCode) -> Applied | LogCommandRejected:
     """Appends an entry of any kind to the code log. Host-wide commands and rollbacks are never deduplicated
     by content."""
@@ -125,6 +127,7 @@ def _append(state: ClusterState, command: AddCode) -> Applied:
 # ---------------------------------------------------------------- what hosts say
 
 
+@handler
 def ack_code(state: ClusterState, command: AckCode) -> Applied | LogCommandRejected:
     """Raises the host's code index if its tree digest matches the code log's. Answers Applied(the host's
     code index)."""
@@ -159,6 +162,7 @@ def ack_code(state: ClusterState, command: AckCode) -> Applied | LogCommandRejec
     return Applied(host.code_index, state.version)
 
 
+@handler
 def fail_code(state: ClusterState, command: FailCode) -> Applied | LogCommandRejected:
     """Records why a host cannot apply an entry of the code log, and marks the host as lagging."""
     host = _host(state, command.host, command.incarnation)
@@ -175,6 +179,7 @@ def fail_code(state: ClusterState, command: FailCode) -> Applied | LogCommandRej
     return Applied(None, state.version)
 
 
+@handler
 def lag_code(state: ClusterState, command: LagCode) -> Applied | LogCommandRejected:
     """Marks a host that makes no progress in the code log as lagging, or kicks it out."""
     host = _host(state, command.host, command.incarnation)
@@ -233,6 +238,7 @@ def _unknown_index(state: ClusterState, index: int) -> LogCommandRejected:
     return LogCommandRejected("unknown_index", f"there is no code index {index}; the newest is {state.code_index}")
 
 
+@handler
 def note_environments(state: ClusterState, command: NoteEnvironments) -> Applied | LogCommandRejected:
     """Records which project environments a host has installed and is installing, as its agent has reported."""
     host = state.hosts.get(command.host)
@@ -245,6 +251,7 @@ def note_environments(state: ClusterState, command: NoteEnvironments) -> Applied
     return Applied(None, state.version)
 
 
+@handler
 def fail_queued_tasks(state: ClusterState, command: FailQueuedTasks) -> Steps[Applied | LogCommandRejected]:
     """Fails all queued tasks of the named jobs without an attempt, because no host can install their environment.
 

@@ -8,6 +8,7 @@ from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import Applied, LogCommandRejected
 from depalma.master.state.commands.data_sets import AddDataSet, RemoveDataSet, SetDataSet
 from depalma.master.state.handlers.readers import readers_problem
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import (
     bad_field,
     name_problem,
@@ -22,6 +23,7 @@ MAX_DATA_SETS = 10_000
 _MAX_NUMBER = 1 << 50
 
 
+@handler
 def add_data_set(state: ClusterState, command: AddDataSet) -> Applied | LogCommandRejected:
     """Adds a data set, or its next version."""
     known = state.dedup.find("data.add", command.request)
@@ -81,6 +83,7 @@ def _update_schedules(state: ClusterState, newest: DataSet) -> None:
                 schedule.spec = replace(schedule.spec, data=tuple(data))
 
 
+@handler
 def set_data_set(state: ClusterState, command: SetDataSet) -> Applied | LogCommandRejected:
     """Replaces the readers of a data set."""
     if known := state.dedup.find("data.set", command.request):
@@ -101,6 +104,7 @@ def _unknown(state: ClusterState, command: SetDataSet | RemoveDataSet) -> LogCom
     return None
 
 
+@handler
 def remove_data_set(state: ClusterState, command: RemoveDataSet) -> Applied | LogCommandRejected:
     """Takes a data set off the list."""
     known = state.dedup.find("data.remove", command.request)

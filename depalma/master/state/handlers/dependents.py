@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import Applied, LogCommandRejected, RetryJobs
 from depalma.master.state.handlers.job_control import retry_jobs
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue import sources as task_sources
 from depalma.master.state.queue.dependencies import watch
@@ -20,6 +21,7 @@ from depalma.master.state.task_states import CANCELLED
 from depalma.master.state.unmet_needs import UnmetNeed
 
 
+@handler
 def retry_with_dependents(state: ClusterState, command: RetryJobs) -> Steps[Applied | LogCommandRejected]:
     """Retries jobs, and revives what their failure had cancelled. Answers the retried jobs, then the revived ones."""
     if not command.revives_dependents:

@@ -12,6 +12,7 @@ from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import Applied, DrainHost, LogCommandRejected, NoteCopies, UndrainHost
 from depalma.master.state.event_log import Detail
 from depalma.master.state.handlers.host_settings import host_that_stays
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field
 from depalma.master.state.hosts import Drain, Host
 
@@ -19,6 +20,7 @@ _MAX_REASON = 500
 _MAX_BY = 200
 
 
+@handler
 def drain_host(state: ClusterState, command: DrainHost) -> Applied | LogCommandRejected:
     """Gives the host nothing more; it is drained when the last attempt has left. Answers Applied(attempts there)."""
     if known := state.dedup.find("drain_host", command.request):
@@ -54,6 +56,7 @@ def _drain_problem(command: DrainHost) -> LogCommandRejected | None:
     return bad_field("by", command.by, f"at most {_MAX_BY} characters") if len(command.by) > _MAX_BY else None
 
 
+@handler
 def note_copies(state: ClusterState, command: NoteCopies) -> Applied | LogCommandRejected:
     """Lets a drain end that has waited for copies of the host's data."""
     host = state.hosts.get(command.host)
@@ -64,6 +67,7 @@ def note_copies(state: ClusterState, command: NoteCopies) -> Applied | LogComman
     return Applied(None, state.version)
 
 
+@handler
 def undrain_host(state: ClusterState, command: UndrainHost) -> Applied | LogCommandRejected:
     """Gives the host work again; one that is not drained stays as it is."""
     if known := state.dedup.find("undrain_host", command.request):

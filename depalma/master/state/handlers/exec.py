@@ -7,6 +7,7 @@ from depalma.master.state.commands import Applied, ExecTask, LogCommandRejected
 from depalma.master.state.commands.base import no_such_job
 from depalma.master.state.event_log import Detail
 from depalma.master.state.event_secrets import SHELL, program_of
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field
 from depalma.master.state.jobs import Job
 from depalma.model import AttemptRef
@@ -18,6 +19,7 @@ MAX_SHOWN = 1000
 _NAMED = 10
 
 
+@handler
 def exec_task(state: ClusterState, command: ExecTask) -> Applied | LogCommandRejected:
     """Records an exec session in a task that runs. Answers the attempt."""
     if known := state.dedup.find("visit", command.request):

@@ -21,6 +21,7 @@ from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import Applied, FinishOutcome, FinishTasks, LogCommandRejected
 from depalma.master.state.event_log import MOVED, RETURNED
 from depalma.master.state.handlers import checkpoints, gang_files, lost_results, pruning
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.hosts import Host
 from depalma.master.state.job_record import GangRun
 from depalma.master.state.jobs import Attempt, Job
@@ -110,6 +111,7 @@ class _Endings:
             state.settle_host(host, at)
 
 
+@handler
 def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | LogCommandRejected]:
     """Records how attempts ended; a report of an attempt that does not live there any more is stale."""
     host = state.hosts.get(command.host)

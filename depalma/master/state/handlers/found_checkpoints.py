@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import AdoptCheckpoints, Applied, LogCommandRejected
 from depalma.master.state.commands.base import no_such_job
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_digest, range_problem
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.awaited_ends import end_of
@@ -19,6 +20,7 @@ from depalma.model.data.checkpoints import CommitNote
 _LARGEST_NUMBER = 1 << 50
 
 
+@handler
 def adopt_checkpoints(state: ClusterState, command: AdoptCheckpoints) -> Applied | LogCommandRejected:
     """Replaces the checkpoints of a task and its gang by those found after a restore, and restarts running attempts."""
     job = state.jobs.get(command.job)

@@ -11,6 +11,7 @@ from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import Applied, LogCommandRejected, SubmitGraph
 from depalma.master.state.handlers.readers import readers_problem
 from depalma.master.state.handlers.submissions import create
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field, spec_problem
 from depalma.master.state.queue.dependencies import begin, each_problem
 from depalma.master.state.queue.sources import in_graph, sources_problem
@@ -23,6 +24,7 @@ _NAMED_OF_CYCLE = 20
 _Predecessors = Mapping[int, Sequence[int]]
 
 
+@handler
 def submit_graph(state: ClusterState, command: SubmitGraph) -> Steps[Applied | LogCommandRejected]:
     """Creates all jobs, in the order in which they are given. Answers Applied(their ids)."""
     if known := state.dedup.find("graph", command.request):

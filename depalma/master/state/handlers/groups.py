@@ -11,12 +11,14 @@ from collections.abc import Callable, Iterable
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import AddToGroup, Applied, LogCommandRejected, RemoveGroup, SetGroup
 from depalma.master.state.handlers.host_lifecycle import groups_problem, unknown_host
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field, name_problem
 from depalma.master.state.hosts import Host
 
 _NAMED_JOBS = 5
 
 
+@handler
 def set_group(state: ClusterState, command: SetGroup) -> Applied | LogCommandRejected:
     """Makes these hosts the only members of the group. Answers Applied(number of hosts that changed)."""
     if known := state.dedup.find("set_group", command.request):
@@ -25,6 +27,7 @@ def set_group(state: ClusterState, command: SetGroup) -> Applied | LogCommandRej
     return _group_problem(state, command) or _change(state, command, "set_group", lambda host: host.name in wanted)
 
 
+@handler
 def add_to_group(state: ClusterState, command: AddToGroup) -> Applied | LogCommandRejected:
     """Adds these hosts to the group. Answers Applied(number of hosts that changed)."""
     if known := state.dedup.find("add_to_group", command.request):
@@ -33,6 +36,7 @@ def add_to_group(state: ClusterState, command: AddToGroup) -> Applied | LogComma
     return _group_problem(state, command) or _change(state, command, "add_to_group", lambda host: host.name in wanted)
 
 
+@handler
 def remove_group(state: ClusterState, command: RemoveGroup) -> Applied | LogCommandRejected:
     """Removes these hosts from the group, or all if none is named. Answers Applied(number of hosts that changed)."""
     if known := state.dedup.find("remove_group", command.request):

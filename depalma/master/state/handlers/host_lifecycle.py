@@ -18,6 +18,7 @@ from depalma.master.state.commands import (
 )
 from depalma.master.state.event_log import Detail
 from depalma.master.state.handlers.finishing import lose_attempts
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field, name_problem, range_problem, resources_problem
 from depalma.master.state.hosts import Host
 from depalma.master.state.steps import Steps
@@ -30,6 +31,7 @@ _MAX_GROUPS = 100
 _MAX_PRIORITY = 1_000_000
 
 
+@handler
 def add_host(state: ClusterState, command: AddHost) -> Applied | LogCommandRejected:
     """Makes a host known; it is `down` until its agent connects."""
     if known := state.dedup.find("add_host", command.request):
@@ -91,6 +93,7 @@ def awaits_first_agent(state: ClusterState) -> bool:
     return not state.term and all(host.facts is None for host in state.hosts.values())
 
 
+@handler
 def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | LogCommandRejected]:
     """Records that an agent has connected. Answers Applied(number of attempts lost).
 
@@ -137,6 +140,7 @@ def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | LogCommandR
     return Applied(lost, state.version)
 
 
+@handler
 def host_suspect(state: ClusterState, command: HostSuspect) -> Applied | LogCommandRejected:
     """Marks a host as suspect, so that it gets no new work. Its tasks stay."""
     host = state.hosts.get(command.host)
@@ -149,6 +153,7 @@ def host_suspect(state: ClusterState, command: HostSuspect) -> Applied | LogComm
     return Applied(None, state.version)
 
 
+@handler
 def host_recovered(state: ClusterState, command: HostRecovered) -> Applied | LogCommandRejected:
     """Marks a suspect host as up again, so that it gets work."""
     host = state.hosts.get(command.host)
@@ -161,6 +166,7 @@ def host_recovered(state: ClusterState, command: HostRecovered) -> Applied | Log
     return Applied(None, state.version)
 
 
+@handler
 def host_lost(state: ClusterState, command: HostLost) -> Steps[Applied | LogCommandRejected]:
     """Ends the incarnation; its tasks run elsewhere. Answers Applied(attempts lost)."""
     host = state.hosts.get(command.host)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import Applied, LogCommandRejected, RemoveHost, SetHost
 from depalma.master.state.handlers.host_lifecycle import groups_problem, labels_problem, numbers_problem, unknown_host
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field, resources_problem
 from depalma.master.state.hosts import Host
 from depalma.model.text.amounts import counted
@@ -16,6 +17,7 @@ from depalma.model.text.amounts import counted
 _MAX_BY = 200
 
 
+@handler
 def set_host(state: ClusterState, command: SetHost) -> Applied | LogCommandRejected:
     """Changes groups, labels, priority level, slots or GPUs; effective with the next placement."""
     if known := state.dedup.find("set_host", command.request):
@@ -54,6 +56,7 @@ def _change(host: Host, command: SetHost, labels: dict[str, str], resources: dic
     return changed
 
 
+@handler
 def remove_host(state: ClusterState, command: RemoveHost) -> Applied | LogCommandRejected:
     """Removes an idle host at once; with `force`, a busy one after its last attempt. Answers Applied(live attempts)."""
     if known := state.dedup.find("remove_host", command.request):

@@ -26,6 +26,7 @@ from depalma.master.state.handlers.job_changes import (
     rerun_problem,
     was_cancelled,
 )
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field, range_problem, tags_problem, text_problem
 from depalma.master.state.jobs import Job, Suspension
 from depalma.master.state.queue import sources as task_sources
@@ -34,16 +35,19 @@ from depalma.master.state.steps import Steps
 from depalma.model.jobs import MAX_PRIORITY
 
 
+@handler
 def hold_jobs(state: ClusterState, command: HoldJobs) -> Steps[Applied | LogCommandRejected]:
     """Keeps the queued tasks of live jobs from starting. Answers the jobs that were not held before."""
     return _control(state, "hold", command, Job.hold, "job.held")
 
 
+@handler
 def release_jobs(state: ClusterState, command: ReleaseJobs) -> Steps[Applied | LogCommandRejected]:
     """Releases held jobs, and answers which of the named ones were held."""
     return _control(state, "release", command, Job.release, "job.released")
 
 
+@handler
 def suspend_jobs(state: ClusterState, command: SuspendJobs) -> Steps[Applied | LogCommandRejected] | LogCommandRejected:
     """Suspends live jobs. Answers the jobs that were not suspended before."""
     if wrong := text_problem("reason", command.reason):
@@ -55,11 +59,13 @@ def suspend_jobs(state: ClusterState, command: SuspendJobs) -> Steps[Applied | L
     )  # fmt: skip
 
 
+@handler
 def resume_jobs(state: ClusterState, command: ResumeJobs) -> Steps[Applied | LogCommandRejected]:
     """Resumes suspended jobs, and answers which of the named ones were suspended."""
     return _control(state, "resume", command, Job.resume, "job.resumed")
 
 
+@handler
 def set_jobs(state: ClusterState, command: SetJobs) -> Steps[Applied | LogCommandRejected]:
     """Changes jobs that live. Whether a job is kept, and who reads it, can also be changed after its end."""
     given = {"priority": command.priority, "name": command.name, "tags": command.tags}

@@ -10,6 +10,7 @@ from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import AddHost, Applied, InviteHost, JoinHost, LogCommandRejected, RevokeHost
 from depalma.master.state.event_log import Detail
 from depalma.master.state.handlers.host_lifecycle import add_host
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_digest, bad_field, name_problem, range_problem
 from depalma.master.state.host_trust import Invitation
 from depalma.model.machines.hosts import Revocations
@@ -19,6 +20,7 @@ MAX_VALID_S = 30 * 86_400.0
 MAX_OPEN = 1000
 
 
+@handler
 def invite_host(state: ClusterState, command: InviteHost) -> Applied | LogCommandRejected:
     """Lets one machine join as this host, once, until it expires. Answers Applied(None)."""
     if known := state.dedup.find("invite_host", command.request):
@@ -40,6 +42,7 @@ def invite_host(state: ClusterState, command: InviteHost) -> Applied | LogComman
     return Applied(None, state.version)
 
 
+@handler
 def join_host(state: ClusterState, command: JoinHost) -> Applied | LogCommandRejected:
     """Uses an invitation, and makes its host known if it is not. The same request again gets the same answer."""
     invitation = state.invitations.get(command.secret_hash)
@@ -68,6 +71,7 @@ def join_host(state: ClusterState, command: JoinHost) -> Applied | LogCommandRej
     return Applied(None, state.version)
 
 
+@handler
 def revoke_host(state: ClusterState, command: RevokeHost) -> Applied | LogCommandRejected:
     """Ends the host's credentials and invitations, and removes it once none of its tasks can live."""
     if known := state.dedup.find("revoke_host", command.request):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import Applied, LogCommandRejected, ReleaseWorkers, RetireWorkers
 from depalma.master.state.handlers.host_lifecycle import unknown_host
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.hosts import Host
 from depalma.master.state.jobs import Attempt, Job
 from depalma.master.state.kept_workers import KeptWorker
@@ -32,6 +33,7 @@ def join_worker(host: Host, name: AttemptRef, job: Job, attempt: Attempt) -> boo
     return True
 
 
+@handler
 def retire_workers(state: ClusterState, command: RetireWorkers) -> Applied | LogCommandRejected:
     """Marks the named workers as retiring, so that they get no more calls. One that has got a call meanwhile stays."""
     host = state.hosts.get(command.host)
@@ -44,6 +46,7 @@ def retire_workers(state: ClusterState, command: RetireWorkers) -> Applied | Log
     return Applied(None, state.version)
 
 
+@handler
 def release_workers(state: ClusterState, command: ReleaseWorkers) -> Applied | LogCommandRejected:
     """Frees what retired workers have held."""
     host = state.hosts.get(command.host)

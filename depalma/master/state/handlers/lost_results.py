@@ -10,6 +10,7 @@ from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import Applied, LogCommandRejected, RecomputeResult
 from depalma.master.state.commands.base import no_such_job
 from depalma.master.state.completions import FinishedTask
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue import sources
 from depalma.master.state.steps import Steps, batches
@@ -29,6 +30,7 @@ def is_on_host_only(job: Job, outcome: FinishedTask) -> bool:
     return not job.spec.durable and outcome.state == "succeeded" and bool(outcome.result and outcome.result.digest)
 
 
+@handler
 def recompute_result(state: ClusterState, command: RecomputeResult) -> Steps[Applied | LogCommandRejected]:
     """Queues a task again whose result was only on its host and is lost.
 

@@ -9,11 +9,13 @@ from __future__ import annotations
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import Applied, ChangeMasters, LogCommandRejected, NoteFailedBackup
 from depalma.master.state.event_log import Detail
+from depalma.master.state.handlers.table import handler
 from depalma.model import MasterAddress
 
 _PROBLEM_CHARACTERS = 500
 
 
+@handler
 def change_masters(state: ClusterState, command: ChangeMasters) -> Applied | LogCommandRejected:
     """Notes who the masters are now. The leader has checked them; the change is in force already."""
     state.note_founding(command.at)
@@ -31,6 +33,7 @@ def change_masters(state: ClusterState, command: ChangeMasters) -> Applied | Log
     return Applied(None, state.version)
 
 
+@handler
 def note_failed_backup(state: ClusterState, command: NoteFailedBackup) -> Applied:
     """Adds the event `backup.failed`."""
     detail = {"master": command.master, "place": command.place, "problem": command.problem[:_PROBLEM_CHARACTERS]}

@@ -13,6 +13,7 @@ from depalma.master.state.commands import Applied, LogCommandRejected, NoteCards
 from depalma.master.state.event_log import Detail
 from depalma.master.state.handlers.host_lifecycle import refusal_for, unknown_host
 from depalma.master.state.handlers.host_settings import host_that_stays
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field
 from depalma.master.state.hosts import Host, OwnerPresence
 from depalma.model.jobs import MAX_MEMORY_BYTES
@@ -23,6 +24,7 @@ from depalma.model.text.characters import is_printable
 _MAX_REASON = 500
 
 
+@handler
 def set_owner(state: ClusterState, command: SetOwner) -> Applied | LogCommandRejected:
     """Changes the policy of a host; its agent is told at once."""
     if known := state.dedup.find("set_owner", command.request):
@@ -51,6 +53,7 @@ def set_owner(state: ClusterState, command: SetOwner) -> Applied | LogCommandRej
     return Applied(None, state.version)
 
 
+@handler
 def note_owner(state: ClusterState, command: NoteOwner) -> Applied | LogCommandRejected:
     """Records whether the host's owner uses the machine, and how far its tasks were evicted. Refuses a stale agent."""
     host = state.hosts.get(command.host)
@@ -85,6 +88,7 @@ def note_owner(state: ClusterState, command: NoteOwner) -> Applied | LogCommandR
     return Applied(None, state.version)
 
 
+@handler
 def note_cards(state: ClusterState, command: NoteCards) -> Applied | LogCommandRejected:
     """Records the GPUs that a host's agent has found. A GPU in use keeps its number, even if it has gone missing."""
     host = state.hosts.get(command.host)

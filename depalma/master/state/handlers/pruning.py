@@ -8,12 +8,14 @@ from __future__ import annotations
 
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import Applied, LogCommandRejected, PruneTasks, ReachRungs
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.task_cancellation import tasks_problem
 from depalma.master.state.jobs import Job
 from depalma.master.state.steps import Steps, batches
 from depalma.model.submission.pruning import Rungs
 
 
+@handler
 def reach_rungs(state: ClusterState, command: ReachRungs) -> Steps[Applied | LogCommandRejected]:
     """Enters the rungs of live attempts, and marks those that have fallen behind. Other attempts are ignored."""
     host = state.hosts.get(command.host)
@@ -36,6 +38,7 @@ def enter(job: Job, index: int, rungs: Rungs, *, has_succeeded: bool = False) ->
     )
 
 
+@handler
 def prune_tasks(state: ClusterState, command: PruneTasks) -> Steps[Applied | LogCommandRejected]:
     """Marks those of the named tasks that are on hosts. One that is unknown, or in a gang, refuses all."""
     if known := state.dedup.find("prune_tasks", command.request):

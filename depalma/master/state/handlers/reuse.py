@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import Applied, LogCommandRejected, ReuseTasks
 from depalma.master.state.commands.base import no_such_job
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.gangs import positions_with
 from depalma.master.state.resumption import TaskCheckpoints
@@ -19,6 +20,7 @@ from depalma.model.submission.reads import stamps_bytes
 from depalma.model.submission.reuse import KEY_BYTES
 
 
+@handler
 def reuse_tasks(state: ClusterState, command: ReuseTasks) -> Steps[Applied | LogCommandRejected]:
     job = state.jobs.get(command.job)
     if job is None:

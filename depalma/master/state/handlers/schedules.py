@@ -15,6 +15,7 @@ from depalma.master.state.commands import AddSchedule, Applied, LogCommandReject
 from depalma.master.state.event_log import Detail
 from depalma.master.state.handlers.readers import readers_problem
 from depalma.master.state.handlers.submissions import create
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field, name_problem, range_problem, spec_problem, text_problem
 from depalma.master.state.schedule import Schedule
 from depalma.model.data.data_sets import is_among, readers_of
@@ -29,6 +30,7 @@ CATCH_UPS = ("one", "all", "none")
 OVERLAPS = ("run", "skip")
 
 
+@handler
 def add_schedule(state: ClusterState, command: AddSchedule) -> Applied | LogCommandRejected:
     """Adds a schedule under a name of its own."""
     if known := state.dedup.find("schedule.add", command.request):
@@ -84,6 +86,7 @@ def schedule_problem(command: AddSchedule) -> LogCommandRejected | None:
     )
 
 
+@handler
 def remove_schedule(state: ClusterState, command: RemoveSchedule) -> Applied | LogCommandRejected:
     """Takes the schedule off the list."""
     if known := state.dedup.find("schedule.remove", command.request):
@@ -127,6 +130,7 @@ def refusal_of_run(state: ClusterState, schedule: Schedule, *, is_private: bool)
     return _lost_permission(state, schedule) or (_lost_data(state, schedule) if is_private else "")
 
 
+@handler
 def tick_schedule(state: ClusterState, command: TickSchedule) -> Applied | LogCommandRejected:
     """Submits the job of a schedule's awaited tick, or records why it is skipped, and sets the next tick.
 

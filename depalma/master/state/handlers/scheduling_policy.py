@@ -5,6 +5,7 @@ from __future__ import annotations
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import Applied, LogCommandRejected, SetLimit, SetQuota, SetSchedulingPolicy, SetShare
 from depalma.master.state.event_log import Detail
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import MAX_RESOURCES, bad_field, range_problem, resources_problem
 from depalma.master.state.printable_text import is_plain
 from depalma.master.state.queue.concurrency_limits import EVERYBODY, KINDS
@@ -18,6 +19,7 @@ MAX_LIMITS = 10_000
 MAX_SHARES = 100_000
 
 
+@handler
 def set_limit(state: ClusterState, command: SetLimit) -> Steps[Applied | LogCommandRejected]:
     """Sets or removes a concurrency limit. Running tasks stay, even if they exceed it."""
     if known := state.dedup.find("set_limit", command.request):
@@ -50,6 +52,7 @@ def set_limit(state: ClusterState, command: SetLimit) -> Steps[Applied | LogComm
     return Applied(None, state.version)
 
 
+@handler
 def set_quota(state: ClusterState, command: SetQuota) -> Steps[Applied | LogCommandRejected]:
     """Changes, replaces or removes a quota. Running tasks stay, even if they exceed it."""
     if known := state.dedup.find("set_quota", command.request):
@@ -103,6 +106,7 @@ def _amounts_problem(most: dict[str, float]) -> LogCommandRejected | None:
     return None
 
 
+@handler
 def set_share(state: ClusterState, command: SetShare) -> Applied | LogCommandRejected:
     """Sets a user's weight in the fair-share order."""
     if known := state.dedup.find("set_share", command.request):
@@ -120,6 +124,7 @@ def set_share(state: ClusterState, command: SetShare) -> Applied | LogCommandRej
     return Applied(None, state.version)
 
 
+@handler
 def set_order(state: ClusterState, command: SetSchedulingPolicy) -> Applied | LogCommandRejected:
     """Changes how fast usage is forgotten, and after how long a priority that gets nothing gets a task."""
     if known := state.dedup.find("set_order", command.request):

@@ -7,6 +7,7 @@ from depalma.master.state.commands import Applied, AwaitRoom, LogCommandRejected
 from depalma.master.state.handlers.assigning import start_tasks
 from depalma.master.state.handlers.finishing import end_gang_before_report
 from depalma.master.state.handlers.host_lifecycle import refusal_for, unknown_host
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field
 from depalma.master.state.queue.storage_holds import hold_of
 from depalma.master.state.steps import Steps
@@ -17,6 +18,7 @@ from depalma.model.data.storage_holds import CAUSES, StorageHold
 _ENDS_GANG = ("moved", "timed_out")
 
 
+@handler
 def await_room(state: ClusterState, command: AwaitRoom) -> Applied | LogCommandRejected:
     """Frees the slots and resources of ended attempts whose results wait for room in the store.
 
@@ -43,6 +45,7 @@ def await_room(state: ClusterState, command: AwaitRoom) -> Applied | LogCommandR
     return Applied(None, state.version)
 
 
+@handler
 def set_storage_holds(state: ClusterState, command: SetStorageHolds) -> Steps[Applied | LogCommandRejected]:
     """Replaces the storage holds, which keep the tasks of users, tags or groups queued for lack of storage.
 

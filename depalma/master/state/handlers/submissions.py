@@ -24,6 +24,7 @@ from depalma.master.state.commands import (
 )
 from depalma.master.state.commands.base import no_such_job
 from depalma.master.state.handlers.readers import readers_problem
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import (
     arguments_problem,
     bad_digest,
@@ -44,6 +45,7 @@ from depalma.model.data.each_file import MAX_FILES
 from depalma.model.submission.reuse import with_all_files_kept
 
 
+@handler
 def submit_job(state: ClusterState, command: SubmitJob) -> Steps[Applied | LogCommandRejected]:
     """Creates the job; it keeps the code index that is the newest now unless its spec names one."""
     if known := state.dedup.find("submit", command.request):
@@ -85,6 +87,7 @@ def create(state: ClusterState, spec: JobSpec, at: float) -> Job:
     return job
 
 
+@handler
 def add_tasks(state: ClusterState, command: AddTasks) -> Steps[Applied | LogCommandRejected]:
     """Adds queued tasks to an open job."""
     if known := state.dedup.find("add_tasks", command.request):
@@ -114,6 +117,7 @@ def _addition_problem(job: Job, command: AddTasks) -> LogCommandRejected | None:
     return wrong or arguments_problem("arguments", command.arguments, command.count)
 
 
+@handler
 def add_file_tasks(state: ClusterState, command: AddFileTasks) -> Steps[Applied | LogCommandRejected]:
     """Gives a job a task for each file that the leader has found, or fails it."""
     job = state.jobs.get(command.job)
@@ -142,6 +146,7 @@ def _found_files_problem(command: AddFileTasks) -> LogCommandRejected | None:
     return wrong or arguments_problem("arguments", command.arguments, command.count)
 
 
+@handler
 def close_job(state: ClusterState, command: CloseJob) -> Steps[Applied | LogCommandRejected]:
     """Closes the job; closing a closed one changes nothing and is fine."""
     if known := state.dedup.find("close", command.request):
@@ -156,6 +161,7 @@ def close_job(state: ClusterState, command: CloseJob) -> Steps[Applied | LogComm
     return Applied(None, state.version)
 
 
+@handler
 def cancel_jobs(state: ClusterState, command: CancelJobs) -> Steps[Applied | LogCommandRejected]:
     """Cancels the jobs' waiting tasks, and marks their running ones to be killed. Ended jobs stay as they are."""
     if known := state.dedup.find("cancel", command.request):
@@ -178,6 +184,7 @@ def cancel_jobs(state: ClusterState, command: CancelJobs) -> Steps[Applied | Log
     return Applied(answer, state.version)
 
 
+@handler
 def store_left_files(state: ClusterState, command: StoreLeftFiles) -> Applied | LogCommandRejected:
     """Gives an ended task of a kept job the files that it has left as its outputs."""
     job_id, index, number = command.attempt
@@ -195,6 +202,7 @@ def store_left_files(state: ClusterState, command: StoreLeftFiles) -> Applied | 
     return Applied(None, state.version)
 
 
+@handler
 def forget_jobs(state: ClusterState, command: ForgetJobs) -> Steps[Applied | LogCommandRejected]:
     """Drops those of the jobs that have ended, and are neither kept nor needed. Answers Applied(these jobs)."""
     exempt = (yield from exempt_jobs(state)) if command.jobs else set()
@@ -216,6 +224,7 @@ def _unknown(job: int) -> LogCommandRejected:
     return no_such_job(job)
 
 
+@handler
 def remove_jobs(state: ClusterState, command: RemoveJobs) -> Steps[Applied | LogCommandRejected]:
     """Marks ended jobs as removed, which frees their files, results and checkpoints. If one is refused, all are.
 

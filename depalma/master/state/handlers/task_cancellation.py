@@ -8,6 +8,7 @@ from depalma.master.state.cancelled_tasks import CancelledTasks
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import Applied, CancelTasks, LogCommandRejected, PruneTasks, RequeueTasks
 from depalma.master.state.commands.base import no_such_job
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field, text_problem
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.gangs import gang_of, members
@@ -15,6 +16,7 @@ from depalma.master.state.steps import Steps
 from depalma.master.state.task_states import FINAL_CODES
 
 
+@handler
 def cancel_tasks(state: ClusterState, command: CancelTasks) -> Steps[Applied | LogCommandRejected]:
     """Cancels the named tasks that wait, and marks the running ones to be killed. One unknown task refuses all."""
     if known := state.dedup.find("cancel_tasks", command.request):
@@ -76,6 +78,7 @@ def tasks_problem(state: ClusterState, command: CancelTasks | PruneTasks) -> Log
     return None if len(command.by) <= 200 else bad_field("by", command.by, "at most 200 characters")
 
 
+@handler
 def requeue_tasks(state: ClusterState, command: RequeueTasks) -> Applied | LogCommandRejected:
     """Marks running tasks for requeuing. The leader ends their attempts, and `finishing.py` queues them again."""
     if known := state.dedup.find("requeue_tasks", command.request):

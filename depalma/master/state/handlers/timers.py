@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 
 from depalma.master.state.cancelled_tasks import CancelledTasks
 from depalma.master.state.commands import Applied, LogCommandRejected, PassTime
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.gangs import members
 from depalma.master.state.steps import Steps, batches
@@ -91,6 +92,7 @@ class Timers:
         return heappop(self._heap) if self._heap and self._heap[0][0] <= until else None
 
 
+@handler
 def pass_time(state: ClusterState, command: PassTime) -> Steps[Applied | LogCommandRejected]:
     """Fires the due timers: wakes jobs, ends back-offs, and cancels what has missed its start deadline.
 

@@ -24,6 +24,7 @@ from depalma.master.state.event_secrets import cut_earlier_events
 from depalma.master.state.handlers.host_settings import host_that_stays
 from depalma.master.state.handlers.readers import drop_reader
 from depalma.master.state.handlers.schedules import drop_schedule
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_digest, bad_field, range_problem
 from depalma.master.state.hosts import Host
 from depalma.master.state.users import SignIn, Token, User
@@ -60,6 +61,7 @@ def find_user(state: ClusterState, name: str, field: str = "name") -> User | Log
     )
 
 
+@handler
 def add_user(state: ClusterState, command: AddUser) -> Applied | LogCommandRejected:
     """Adds a user with a first token."""
     if known := state.dedup.find("user.add", command.request):
@@ -79,6 +81,7 @@ def add_user(state: ClusterState, command: AddUser) -> Applied | LogCommandRejec
     return _give_token(state, "user.add", user, command)
 
 
+@handler
 def add_token(state: ClusterState, command: AddToken) -> Applied | LogCommandRejected:
     """Gives a user a further token; an expired one makes room for it if need be."""
     if known := state.dedup.find("user.token", command.request):
@@ -122,6 +125,7 @@ def _permissions_problem(state: ClusterState, role: str, submits_for: tuple[str,
     return next((each for each in found if isinstance(each, LogCommandRejected)), None)
 
 
+@handler
 def set_user(state: ClusterState, command: SetUser) -> Applied | LogCommandRejected:
     """Changes the role of a user, or for whom they submit; it holds for all their tokens at once."""
     if known := state.dedup.find("user.set", command.request):
@@ -138,6 +142,7 @@ def set_user(state: ClusterState, command: SetUser) -> Applied | LogCommandRejec
     return Applied(None, state.version)
 
 
+@handler
 def remove_user(state: ClusterState, command: RemoveUser) -> Applied | LogCommandRejected:
     """Removes a user, their tokens and schedules, and the permissions that name them."""
     if known := state.dedup.find("user.remove", command.request):
@@ -165,6 +170,7 @@ def schedules_of(state: ClusterState, name: str) -> tuple[str, ...]:
     return tuple(one.name for one in state.schedules.values() if name in (one.spec.user, one.submitted_by))
 
 
+@handler
 def revoke_tokens(state: ClusterState, command: RevokeTokens) -> Applied | LogCommandRejected:
     """Forgets one token of a user, or all."""
     if known := state.dedup.find("user.revoke", command.request):
@@ -183,6 +189,7 @@ def revoke_tokens(state: ClusterState, command: RevokeTokens) -> Applied | LogCo
     return Applied(numbers, state.version)
 
 
+@handler
 def note_token_uses(state: ClusterState, command: NoteTokenUses) -> Applied | LogCommandRejected:
     """Moves the last use of tokens forward."""
     for token_id, used_at in command.uses.items():
@@ -195,12 +202,14 @@ def note_token_uses(state: ClusterState, command: NoteTokenUses) -> Applied | Lo
 # ---------------------------------------------------------------- their workstations
 
 
+@handler
 def set_host_user(state: ClusterState, command: SetHostUser) -> Applied | LogCommandRejected:
     """Says whose workstation a host is."""
     user = find_user(state, command.person, "person") if command.person else None
     return _set_of_host(state, command, "person", user if isinstance(user, LogCommandRejected) else command.person)
 
 
+@handler
 def pause_host(state: ClusterState, command: PauseHost) -> Applied | LogCommandRejected:
     """Pauses a host; its agent is told at once, and ends the pause on time by itself."""
     wrong = None if command.until is None else range_problem("until", command.until, command.at, LATEST_AT)
@@ -209,6 +218,7 @@ def pause_host(state: ClusterState, command: PauseHost) -> Applied | LogCommandR
     return _set_of_host(state, command, "pause", wrong or HostPause(command.at, command.until, command.by))
 
 
+@handler
 def unpause_host(state: ClusterState, command: UnpauseHost) -> Applied | LogCommandRejected:
     """Ends the pause of a host, if it has one."""
     return _set_of_host(state, command, "pause", None)
@@ -237,6 +247,7 @@ def _change_host(state: ClusterState, host: Host, field: str, value: object, at:
         state.changes.hosts.add(host.name)
 
 
+@handler
 def add_sign_in(state: ClusterState, command: AddSignIn) -> Applied | LogCommandRejected:
     """Adds a sign-in, and forgets those that have expired.
 
@@ -255,6 +266,7 @@ def add_sign_in(state: ClusterState, command: AddSignIn) -> Applied | LogCommand
     return Applied(None, state.version)
 
 
+@handler
 def end_sign_in(state: ClusterState, command: EndSignIn) -> Applied | LogCommandRejected:
     """Forgets a sign-in."""
     if known := state.dedup.find("user.sign_out", command.request):

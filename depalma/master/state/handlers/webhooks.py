@@ -23,6 +23,7 @@ from depalma.master.state.commands import (
 )
 from depalma.master.state.event_log import Detail
 from depalma.master.state.event_secrets import without_paths
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field, name_problem, range_problem
 from depalma.master.state.outbox import Webhook
 from depalma.model.submission.mail import MAIL_WEBHOOK
@@ -43,6 +44,7 @@ _KIND = re.compile(r"\*|[a-z_]+\.(?:\*|[a-z_]+)")
 _KEEP = 10_000
 
 
+@handler
 def add_webhook(state: ClusterState, command: AddWebhook) -> Applied | LogCommandRejected:
     """Adds a webhook with an empty outbox. It gets the events from now on, with ids that begin at 1."""
     if state.dedup.find("add_webhook", command.request):
@@ -70,6 +72,7 @@ def add_webhook(state: ClusterState, command: AddWebhook) -> Applied | LogComman
     return Applied(None, state.version)
 
 
+@handler
 def set_webhook(state: ClusterState, command: SetWebhook) -> Applied | LogCommandRejected:
     """Changes a webhook. A new URL or secret starts a new epoch, so that deliveries in flight are sent again."""
     if state.dedup.find("set_webhook", command.request):
@@ -98,6 +101,7 @@ def set_webhook(state: ClusterState, command: SetWebhook) -> Applied | LogComman
     return Applied(None, state.version)
 
 
+@handler
 def remove_webhook(state: ClusterState, command: RemoveWebhook) -> Applied | LogCommandRejected:
     """Removes a webhook with its undelivered events."""
     if state.dedup.find("remove_webhook", command.request):
@@ -118,6 +122,7 @@ def remove_webhook(state: ClusterState, command: RemoveWebhook) -> Applied | Log
     return Applied(None, state.version)
 
 
+@handler
 def replay_webhook(state: ClusterState, command: ReplayWebhook) -> Applied | LogCommandRejected:
     """Moves a webhook's cursor to `from_id`. A new epoch keeps a delivery in flight from undoing that."""
     if known := state.dedup.find("replay_webhook", command.request):
@@ -149,6 +154,7 @@ def replay_webhook(state: ClusterState, command: ReplayWebhook) -> Applied | Log
     return Applied(waiting, state.version)
 
 
+@handler
 def try_webhook(state: ClusterState, command: TryWebhook) -> Applied | LogCommandRejected:
     """Sends a test event to one webhook, whatever its filter."""
     if known := state.dedup.find("test_webhook", command.request):
@@ -165,6 +171,7 @@ def try_webhook(state: ClusterState, command: TryWebhook) -> Applied | LogComman
     return Applied(webhook.last, state.version)
 
 
+@handler
 def deliver_webhooks(state: ClusterState, command: DeliverWebhooks) -> Applied | LogCommandRejected:
     """Advances the delivery cursors of webhooks. An item of an older epoch, or one that would go back, is skipped."""
     recorded = 0
@@ -249,6 +256,7 @@ def _unknown(name: str) -> LogCommandRejected:
     return LogCommandRejected("unknown_webhook", f"there is no webhook {name}")
 
 
+@handler
 def queue_mail(state: ClusterState, command: QueueMail) -> Applied | LogCommandRejected:
     """Turns mail on, and queues the warnings about time limits that are due.
 
