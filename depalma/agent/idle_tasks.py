@@ -18,6 +18,7 @@ from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.progress.tracker import ProgressTracker
 from depalma.model import AttemptRef
+from depalma.model.attempts.stop_order import StopOrder
 from depalma.model.protocols.agents import GangIdle
 
 #: Servers that wait for work stay below these.
@@ -93,7 +94,7 @@ class IdleTasks(AttemptListener):
             text = f"this task is idle, and ends in {_spoken(lead_s)} unless it is used (--idle)"
             self._deliver(ev.WarnUser(attempt.ref, _TOPIC, text))
         elif idle_s >= limit_s and now >= idleness.ends_s:
-            self._deliver(ev.LimitReached(attempt.ref, "cancelled", f"it was idle for {_spoken(limit_s)}"))
+            self._deliver(ev.LimitReached(attempt.ref, StopOrder("cancelled", f"it was idle for {_spoken(limit_s)}")))
 
 
 def _spoken(seconds: float) -> str:

@@ -1,4 +1,4 @@
-"""Reads the snapshots of releases before 0.7: format 1, which is one array, and format 2, which has pieces. [pure]"""
+"""Reads the snapshots of earlier releases: format 1 is one array, format 2 has pieces, and 3 is that of 0.7. [pure]"""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from depalma.master.state.event_log import EventRecord
 from depalma.master.state.request_dedup import Answer
 from depalma.master.state.snapshot import pieces
 from depalma.master.state.snapshot.records import HostRecord, JobRecord
+from depalma.model.attempts.stop_order import StopOrder
 from depalma.model.software.code_tree import CodeEntry
 from depalma.upgrades.agent_reports import upgraded_facts
 from depalma.upgrades.host_sentences import problem_in
@@ -55,7 +56,7 @@ def split_format_1(data: bytes) -> tuple[pieces.StatePiece, list[pieces.AnyPiece
 
 
 def upgraded_piece(piece: pieces.AnyPiece) -> pieces.AnyPiece:
-    """Brings a piece of format 2 into today's form, in place, and returns it."""
+    """Brings a piece of format 2 into format 3, in place, and returns it."""
     match piece:
         case pieces.JobsPiece():
             for job in piece.jobs:
@@ -74,6 +75,22 @@ def upgraded_piece(piece: pieces.AnyPiece) -> pieces.AnyPiece:
                 host.problem = problem_in(host.reason)
         case pieces.SchedulesPiece():
             piece.schedules = list(map(upgraded, piece.schedules))
+    return piece
+
+
+def with_stop_orders(piece: pieces.AnyPiece) -> pieces.AnyPiece:
+    """Brings a piece of format 3 into today's form, in place: the reasons to stop move from jobs to their attempts."""
+    for job in piece.jobs if isinstance(piece, pieces.JobsPiece) else ():
+        orders = [(index, StopOrder("cancelled", reason)) for index, reason in job.cancelling]
+        job.cancelling = []
+        if (old := job.resumption) is not None:
+            orders += [(index, StopOrder("moved", reason)) for index, reason in old.requeuing.items()]
+            orders += [(index, StopOrder("pruned", reason, warn=True)) for index, reason in old.pruning.items()]
+            old.requeuing, old.pruning = {}, {}
+        running = dict(job.running)
+        for index, order in orders:
+            if index in running:
+                running[index].add_stop_order(order)
     return piece
 
 

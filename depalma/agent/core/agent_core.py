@@ -22,7 +22,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from depalma.agent.core import events as ev
-from depalma.agent.core import outcomes, owner_rules, warnings
+from depalma.agent.core import outcomes, owner_rules
 from depalma.agent.core.attempt_book import AttemptBook
 from depalma.agent.core.events import Action, AnyEvent, LocalAttempt, LocalJob
 from depalma.agent.core.execution import JOB, JOB_SUSPENDED, STOP_GRACE_S, Execution
@@ -34,6 +34,7 @@ from depalma.agent.core.owner_rules import OWNER
 from depalma.agent.core.preparation import Preparation
 from depalma.agent.core.slot_executors import SlotExecutors
 from depalma.model import AttemptRef, HostFacts, Report
+from depalma.model.attempts.stop_order import StopOrder
 from depalma.model.jobs import script_of
 from depalma.model.protocols.agents import (
     Assign,
@@ -368,11 +369,9 @@ class AgentCore:
             return
         for ref in frame.tasks:
             attempt = self.attempts.get(ref)
-            if attempt is not None and frame.warn:
-                self._notices.evict(attempt, frame.outcome, frame.reason, warnings.lead_time_s(attempt), now)
-            elif attempt is not None:
-                attempt.is_cancelled |= frame.outcome == "cancelled"
-                self._execution.end(attempt, frame.outcome, frame.reason)
+            if attempt is not None:
+                attempt.is_cancelled |= frame.outcome == "cancelled" and not frame.warn
+                self._notices.stop(attempt, StopOrder(frame.outcome, frame.reason, frame.warn), now)
             elif self.is_new(ref):
                 # The assignment has not arrived. If it still does, only a returned attempt may start.
                 if frame.outcome != "returned":

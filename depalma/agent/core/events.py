@@ -17,6 +17,7 @@ from depalma.model import AttemptRef, JobSpec, Payload, Report, slots_of
 from depalma.model.attempts import faults
 from depalma.model.attempts.faults import Fault
 from depalma.model.attempts.rendezvous import Roster
+from depalma.model.attempts.stop_order import StopOrder
 from depalma.model.data.working_directory import DirectoryReport
 from depalma.model.machines.gpus import GpuUse
 from depalma.model.output.progress import LastValues
@@ -248,9 +249,7 @@ class LimitReached(Event, frozen=True):
     """A feature wants a running attempt ended, for example because the attempt is idle."""
 
     attempt: AttemptRef
-    outcome: str
-    reason: str
-    warn: bool = False  #: it may save its work first
+    order: StopOrder
     error_code: str = ""  #: of the outcome `failed`
 
 

@@ -12,6 +12,7 @@ from depalma.agent.core.events import Action, LocalAttempt
 from depalma.agent.core.execution import Execution
 from depalma.agent.core.warning_text import as_warning
 from depalma.model import AttemptRef
+from depalma.model.attempts.stop_order import StopOrder
 
 #: Attempts that run longer than this are reported as started.
 ANNOUNCE_AFTER_S = 0.2
@@ -26,6 +27,10 @@ class Notices:
         self._attempts = attempts
         self._execution = execution
         self._actions = actions
+
+    def stop(self, attempt: LocalAttempt, order: StopOrder, now: float) -> None:
+        """Carries out an order of the leader or of a feature."""
+        self.evict(attempt, order.outcome, order.reason, warnings.lead_time_s(attempt) if order.warn else 0.0, now)
 
     def evict(self, attempt: LocalAttempt, outcome: str, reason: str, lead_s: float, now: float) -> None:
         """Ends an attempt `lead_s` after warning it, or at once if it gets no warning time or does not run.
@@ -74,11 +79,11 @@ class Notices:
             self._execution.let_outlive(self._execution.executors.by_id[attempt.executor])
 
     def on_limit_reached(self, event: ev.LimitReached, now: float) -> None:
-        """Ends a running attempt that a feature has found over a limit; with `event.warn`, after time to save."""
+        """Ends a running attempt that a feature has found over a limit."""
         attempt = self._attempts.get(event.attempt)
         if attempt is not None and self._execution.is_running(attempt) and not attempt.is_being_ended:
             attempt.limit_code = event.error_code
-            self.evict(attempt, event.outcome, event.reason, warnings.lead_time_s(attempt) if event.warn else 0.0, now)
+            self.stop(attempt, event.order, now)
 
     def on_warn_user(self, event: ev.WarnUser, now: float) -> None:
         """Sets an attempt's warning text for a topic, or withdraws it if the text is empty.

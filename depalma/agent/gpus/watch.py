@@ -18,6 +18,7 @@ from depalma.agent.monitor.clock import boottime
 from depalma.agent.progress.tracker import ProgressTracker
 from depalma.agent.sampler import Sampler
 from depalma.model import AttemptRef, ProcessView, Report
+from depalma.model.attempts.stop_order import StopOrder
 from depalma.model.machines.gpu_fractions import WHOLE
 from depalma.model.machines.gpus import Card, CardUse
 from depalma.model.protocols.agents import CardList, FromAgent, Welcome
@@ -127,9 +128,9 @@ class GpuWatch(AttemptListener):
                 words = f"task {job}.{task} took too much of the GPU: {excess}"
                 self._excesses[attempt.ref] = _Excess(cards[0].uuid, words)
                 reason = f"GPU memory limit exceeded: {excess}"
-                events.append(ev.LimitReached(attempt.ref, "failed", reason, error_code="gpu_memory_limit"))
+                events.append(ev.LimitReached(attempt.ref, StopOrder("failed", reason), "gpu_memory_limit"))
             elif reason := record.idleness(spec.idle_gpu_s):
-                events.append(ev.LimitReached(attempt.ref, "failed", reason, warn=True, error_code="gpu_idle"))
+                events.append(ev.LimitReached(attempt.ref, StopOrder("failed", reason, warn=True), "gpu_idle"))
         for event in events:
             self._deliver(event)
 

@@ -12,6 +12,7 @@ from aiohttp import WSCloseCode, web
 
 from depalma.model import AttemptRef, HostFacts, Load
 from depalma.model.attempts.faults import Fault
+from depalma.model.attempts.stop_order import StopOrder
 from depalma.model.machines.hosts import HealthReport, HostProblem
 from depalma.model.machines.owner_policy import HostPause, OwnerPolicy
 from depalma.model.machines.releases import RELEASE, release_of
@@ -59,7 +60,7 @@ class AgentSession:
         self.with_private_workers: dict[int, tuple[str, str]] = {}  #: user and `worker_owner`
         self.code_sent = 0  #: the last code index that was sent over this connection
         self.code_sent_whole = False  #: the whole code log was sent, because the host had another tree
-        self.killed: dict[tuple[AttemptRef, str], str] = {}  #: (attempt to end, its outcome) → the reason given
+        self.killed: dict[tuple[AttemptRef, str], StopOrder] = {}  #: the orders that were sent, by attempt and outcome
         self.preempted_for: dict[AttemptRef, int] = {}  #: of some of these attempts, the job that needs their room
         self.faults: dict[AttemptRef, Fault] = {}  #: of the attempts that the leader takes back because of a fault
         self.slots_told = 0  #: in the last welcome
@@ -174,7 +175,7 @@ class AgentSession:
         """
         if self.killed:
             over = frozenset(refs)
-            self.killed = {each: why for each, why in self.killed.items() if each[0] not in over}
+            self.killed = {each: order for each, order in self.killed.items() if each[0] not in over}
             self.preempted_for = {ref: job for ref, job in self.preempted_for.items() if ref not in over}
             self.faults = {ref: fault for ref, fault in self.faults.items() if ref not in over}
 

@@ -34,6 +34,7 @@ from depalma.master.state.commands import (
 )
 from depalma.master.state.steps import Steps
 from depalma.model import AttemptRef
+from depalma.model.attempts.stop_order import StopOrder
 
 log = logging.getLogger(__name__)
 
@@ -180,7 +181,7 @@ class DispatchLoop:
             if session is not None:
                 log.info("%d tasks on host %s: %s", len(each.refs), each.host, each.reason)
                 session.preempted_for.update(dict.fromkeys(each.refs, each.for_job))
-                self._sessions.orders.kill(session, list(each.refs), outcome="moved", reason=each.reason, warn=True)
+                self._sessions.orders.kill(session, each.refs, StopOrder("moved", each.reason, warn=True))
 
     async def _commit(self, commands: list[dispatcher.Assignment]) -> bool:
         """Proposes a round's assignments and sends the accepted ones. Returns whether there were any."""

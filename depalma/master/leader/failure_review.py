@@ -42,6 +42,7 @@ from depalma.model import AttemptRef, Report
 from depalma.model.api.quotes import NO_QUOTES, Quotes
 from depalma.model.attempts import faults
 from depalma.model.attempts.faults import Fault
+from depalma.model.attempts.stop_order import StopOrder
 from depalma.model.data.submit_directory import may_repeat_unasked
 from depalma.model.machines.hosts import HostProblem
 
@@ -243,7 +244,7 @@ class FailureReview:
         state = self._context.state
         host = state.hosts.get(session.host)
         job = state.jobs[ref[0]] if host is not None and ref in host.attempts else None
-        return None if job is None or job.is_cancelled(ref[1]) or ref[1] in job.pruning else job
+        return None if job is None or job.is_cancelled(ref[1]) or job.stop_reason(ref[1], "pruned") else job
 
     async def _causes(self, reports: Sequence[Report]) -> list[Cause | None]:
         """Returns the cause of each report. Stderr is read only once for each job and exit code."""
@@ -345,7 +346,7 @@ class FailureReview:
         host = self._context.state.hosts.get(session.host)
         attempts = host.attempts.items() if host is not None else ()
         refs = [ref for ref, attempt in attempts if attempt.started_at is None and job in (None, ref[0])]
-        self._orders.kill(session, refs, outcome="returned", reason="tasks fail on its host")
+        self._orders.kill(session, refs, StopOrder("returned", "tasks fail on its host"))
 
     def _not_counted(self, report: Report, cause: Cause, why: str) -> Report:
         """Rewrites a failure so that it costs no retry, with the blame on the host."""

@@ -16,6 +16,7 @@ from depalma.model import AttemptRef, Report
 from depalma.model.attempts import faults
 from depalma.model.attempts.faults import Fault
 from depalma.model.attempts.rendezvous import Offer, next_step
+from depalma.model.attempts.stop_order import StopOrder
 from depalma.model.output.progress import TaskSample
 from depalma.model.protocols.agents import AskMember, GangIdle, MemberState, RendezvousOffer, RendezvousStep
 
@@ -75,7 +76,7 @@ class GangMembers:
         for other, attempt in live.items():
             if other != ref and attempt.host in self._sessions:
                 self._moved_along.add(other)
-                self._orders.kill(self._sessions[attempt.host], [other], outcome="moved", reason=reason, warn=True)
+                self._orders.kill(self._sessions[attempt.host], [other], StopOrder("moved", reason, warn=True))
 
     def may_be_consequence(self, report: Report) -> bool:
         """Returns whether a report is of a failure that the end of another member may have caused."""

@@ -16,6 +16,7 @@ from depalma.master.leader.context import LeaderContext
 from depalma.master.leader.kept_workers import end_retired
 from depalma.master.state.commands import NoteCopies
 from depalma.master.state.hosts import Drain, Host
+from depalma.model.attempts.stop_order import StopOrder
 from depalma.model.protocols.agents import Refused
 
 log = logging.getLogger(__name__)
@@ -78,9 +79,9 @@ class HostReconciler:
         """Takes back tasks that have not started, and ends running ones after the deadline."""
         orders, reason = self._sessions.orders, f"host {host.name} is being drained: {host.shown_reason}"
         waiting = [ref for ref, attempt in host.attempts.items() if attempt.started_at is None]
-        orders.kill(session, waiting, outcome="returned", reason=reason)
+        orders.kill(session, waiting, StopOrder("returned", reason))
         if drain.deadline_at is not None and self._context.wall() >= drain.deadline_at:
-            orders.kill(session, list(host.attempts), outcome="moved", reason=reason, warn=True)
+            orders.kill(session, host.attempts, StopOrder("moved", reason, warn=True))
 
     def _log_change(self, name: str) -> None:
         """Writes a line to the master's log if a host's state or reason differs from the last one logged."""

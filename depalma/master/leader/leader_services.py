@@ -47,7 +47,7 @@ from depalma.master.state.commands import (
     SubmitJob,
 )
 from depalma.master.state.jobs import Job
-from depalma.model import AttemptRef
+from depalma.master.state.queue.gangs import rest_of_gangs
 from depalma.model.machines.owner_policy import OwnerPolicy
 
 log = logging.getLogger(__name__)
@@ -74,9 +74,6 @@ class LeaderServices:
         self._file_tasks = FileTasks(context, self._ended)
         self.kept_files = KeptFiles(context, self._ended)
         self._tasks: list[asyncio.Task[None]] = []
-        self._killed_tasks: dict[int, object] = {}  #: of each job, the `cancelling` that agents were told
-        self._requeued_tasks: dict[int, object] = {}  #: likewise its `requeuing`
-        self._pruned_tasks: dict[int, object] = {}  #: and its `pruning`
         self._killed: set[int] = set()  #: cancelled jobs whose kills were sent
 
     def begin(self) -> None:
@@ -156,23 +153,10 @@ class LeaderServices:
             if job is None or job.is_final:
                 self._context.rates.forget_job(job_id)
                 self._killed.discard(job_id)
-                self._killed_tasks.pop(job_id, None)
-                self._requeued_tasks.pop(job_id, None)
-                self._pruned_tasks.pop(job_id, None)
                 if job is not None:
                     self._job_retention.note_ended()
-            elif job.cancelled and job.running:
-                # Only once: the job gets no more tasks, and agents that connect later are told then. Doing this at each
-                # report took 20 ms for a job of 64,000 tasks.
-                if job_id not in self._killed:
-                    self._killed.add(job_id)
-                    self._forget_warnings(job, job.running)
-                    self._kill_cancelled(job_id)
-            elif job.gangs:
-                self._end_gangs(job)
-            elif job.cancelling and self._killed_tasks.get(job_id) is not job.cancelling:
-                self._killed_tasks[job_id] = job.cancelling
-                self.sessions.orders.kill_cancelled_tasks(job, self.sessions.by_host)
+            elif job.running:
+                self._send_stop_orders(job, changes.stopping.get(job_id, ()))
             if job is not None and not job.cancelled:
                 self._killed.discard(job_id)  # its end and its retry may have come in one batch
             if job is not None and self._tasks:
@@ -180,8 +164,6 @@ class LeaderServices:
             if self._tasks:
                 self.kept_files.changed(job_id)
             if job is not None and job.running:
-                self._kill_requeued(job)
-                self._kill_pruned(job)
                 self.sessions.orders.send_changes(job, self.sessions.by_host)
             if job is not None and job.ready and job.request.environment:
                 self.sessions.environments.wake()
@@ -197,45 +179,17 @@ class LeaderServices:
             self._webhook_deliveries.changed(changes.webhooks)
         self._dispatch_loop.wake()
 
-    def _kill_cancelled(self, job_id: int) -> None:
-        """Tells the connected agents to kill all live attempts of a cancelled job."""
-        by_host: dict[str, list[AttemptRef]] = {}
-        for task, attempt in self._context.state.jobs[job_id].running.items():
-            by_host.setdefault(attempt.host, []).append((job_id, task, attempt.number))
-        for host, refs in by_host.items():
-            session = self.sessions.by_host.get(host)
-            if session is not None:
-                self.sessions.orders.kill(session, refs, outcome="cancelled", reason="job cancelled")
-
-    def _kill_requeued(self, job: Job) -> None:
-        """Tells the agents to end a job's attempts that are to be queued again, whenever that set changes."""
-        if job.resumption is not None and self._requeued_tasks.get(job.id) is not job.resumption.requeuing:
-            self._requeued_tasks[job.id] = job.resumption.requeuing
-            self.sessions.orders.kill_requeued_tasks(job, self.sessions.by_host)
-
-    def _kill_pruned(self, job: Job) -> None:
-        """Tells the agents to warn and end a job's attempts that are being pruned, whenever there are new ones."""
-        if job.pruning and self._pruned_tasks.get(job.id) is not job.pruning:
-            self._pruned_tasks[job.id] = job.pruning
-            self.sessions.orders.kill_pruned_tasks(job, self.sessions.by_host)
-
-    def _forget_warnings(self, job: Job, tasks: Iterable[int]) -> None:
-        """Forgets the kills sent to these members of gangs, so that their cancellation is sent too.
-
-        Each kill is sent only once. But the end of a gang only warns its members, and a warning does not end an attempt
-        that waits for room in the store.
-        """
-        for task in tasks if job.gangs else ():
-            attempt = job.running[task]
-            if (session := self.sessions.by_host.get(attempt.host)) is not None:
-                session.killed.pop(((job.id, task, attempt.number), "cancelled"), None)
-
-    def _end_gangs(self, job: Job) -> None:
-        """Ends the remaining members of gangs of which one has failed."""
-        if job.cancelling and self._killed_tasks.get(job.id) is not job.cancelling:
-            self._killed_tasks[job.id] = job.cancelling
-            self._forget_warnings(job, job.cancelling)
-        self.sessions.orders.kill_rest_of_gangs(job, self.sessions.by_host)
+    def _send_stop_orders(self, job: Job, ordered: Iterable[int]) -> None:
+        """Tells the connected agents to end the `ordered` tasks of a job, and those that end with it or their gang."""
+        indices = [*ordered]
+        if not job.cancelled:
+            indices += rest_of_gangs(job)
+        elif job.id not in self._killed:
+            # Only once: the job gets no more tasks, and agents that connect later are told then. Doing this at each
+            # report took 20 ms for a job of 64,000 tasks.
+            self._killed.add(job.id)
+            indices += job.running
+        self.sessions.orders.send_stop_orders(job, indices, self.sessions.by_host)
 
     # ------------------------------------------------------------ hosts
 

@@ -153,7 +153,7 @@ class MissingData:
 
 def _runs_again(job: Job, index: int) -> bool:
     """Returns whether a task is queued again whatever it reports, by request or with its gang."""
-    is_requeued = job.resumption is not None and index in job.resumption.requeuing
+    is_requeued = bool(job.stop_reason(index, "moved"))
     gang = job.gangs.get(gang_of(job, index)) if job.gangs else None
     return is_requeued or bool(gang and gang.ending and gang.again)
 

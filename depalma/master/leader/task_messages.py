@@ -22,12 +22,14 @@ from depalma.master.leader.task_inputs import TABLE_LIMIT_BYTES, blobs_named, wi
 from depalma.master.scheduler.data_locality import data_of
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.jobs import Attempt, Job
-from depalma.master.state.queue.gangs import checkpoint_owner, gang_of, rest_of_gangs
+from depalma.master.state.queue.gangs import checkpoint_owner, gang_of
 from depalma.master.state.steps import at_once
+from depalma.master.state.stop_orders import stop_orders_of
 from depalma.model import INLINE_LIMIT_BYTES, AttemptRef, Payload
 from depalma.model.attempts import faults
 from depalma.model.attempts.faults import Fault
 from depalma.model.attempts.lost_variables import LOST, lost_variables_problem
+from depalma.model.attempts.stop_order import StopOrder
 from depalma.model.data.attachments import NOTHING, Attached, Table, attached_to
 from depalma.model.output.reported_values import handed_on
 from depalma.model.protocols.agents import Assign, Assignment, JobTemplate, Kill
@@ -139,14 +141,20 @@ class TaskMessages:
             if session is not None and session.sent_jobs.get(job.id) != job.revision:
                 self._send(session, {job.id: self._template(session, job)}, [])
 
-    def kill(
-        self, session: AgentSession, refs: list[AttemptRef], *, outcome: str, reason: str, warn: bool = False
-    ) -> None:
-        """Tells the agent to end attempts, each only once for an outcome."""
-        new = [ref for ref in refs if (ref, outcome) not in session.killed]
+    def kill(self, session: AgentSession, refs: Iterable[AttemptRef], order: StopOrder) -> None:
+        """Tells the agent to end attempts, each only once for an outcome.
+
+        An order without a warning still follows one with a warning. That has left the attempt time to save, and does
+        not end one that waits for room in the store.
+        """
+        new = []
+        for ref in refs:
+            sent = session.killed.get((ref, order.outcome))
+            if sent is None or (sent.warn and not order.warn):
+                session.killed[ref, order.outcome] = order
+                new.append(ref)
         if new:
-            session.killed.update(((ref, outcome), reason) for ref in new)
-            session.send(Kill(self.next_order(), self._context.term, tuple(new), outcome, reason, warn))
+            session.send(Kill(self.next_order(), self._context.term, tuple(new), *order))
 
     def take_back(
         self, session: AgentSession, ref: AttemptRef, fault: Fault, reason: str, outcome: str = "returned"
@@ -156,55 +164,18 @@ class TaskMessages:
         `fault` is remembered, and put into the attempt's report when that arrives.
         """
         session.faults[ref] = fault
-        self.kill(session, [ref], outcome=outcome, reason=reason)
+        self.kill(session, [ref], StopOrder(outcome, reason))
 
-    def kill_cancelled_tasks(self, job: Job, sessions: Mapping[str, AgentSession]) -> None:
-        """Tells the agents of these hosts to end the single tasks of a job that were cancelled."""
-        self._kill_tasks(job, job.cancelling, "cancelled", sessions)
-
-    def kill_pruned_tasks(self, job: Job, sessions: Mapping[str, AgentSession]) -> None:
-        """Tells the agents of these hosts to warn and end the tasks of a job that are being pruned."""
-        self._kill_tasks(job, job.pruning, "pruned", sessions, warn=True)
-
-    def kill_requeued_tasks(self, job: Job, sessions: Mapping[str, AgentSession]) -> None:
-        """Tells the agents of these hosts to end the attempts of a job that are to be queued again."""
-        reasons = job.resumption.requeuing if job.resumption is not None else {}
-        for index, reason in reasons.items():
-            attempt = job.running[index]
-            session, kill = sessions.get(attempt.host), ((job.id, index, attempt.number), "moved")
-            if session is not None and session.killed.get(kill, reason) != reason:
-                del session.killed[kill]  # An eviction has only warned the attempt, which now needs its SIGTERM.
-        self._kill_tasks(job, reasons, "moved", sessions)
-
-    def kill_rest_of_gangs(self, job: Job, sessions: Mapping[str, AgentSession]) -> None:
-        """Tells the agents of these hosts to end the remaining members of gangs that are ending.
-
-        Members with a checkpoint get a warning unless they are cancelled: the checkpoint of an evicted member counts
-        only if the others save theirs too.
-        """
-        for (host, reason), refs in rest_of_gangs(job).items():
-            if host in sessions:
-                warned = [ref for ref in refs if job.spec.checkpoint and not job.is_cancelled(ref[1])]
-                self.kill(sessions[host], warned, outcome="cancelled", reason=reason, warn=True)
-                self.kill(sessions[host], refs, outcome="cancelled", reason=reason)  # It skips the warned ones.
-
-    def _kill_tasks(
-        self,
-        job: Job,
-        reasons: dict[int, str],
-        outcome: str,
-        sessions: Mapping[str, AgentSession],
-        *,
-        warn: bool = False,
-    ) -> None:
-        """Tells agents to end a job's running tasks, given by index with a reason; one frame a host and reason."""
-        doomed: dict[tuple[str, str], list[AttemptRef]] = {}
-        for index, reason in reasons.items():
-            attempt = job.running[index]
-            if attempt.host in sessions:
-                doomed.setdefault((attempt.host, reason), []).append((job.id, index, attempt.number))
-        for (host, reason), refs in doomed.items():
-            self.kill(sessions[host], refs, outcome=outcome, reason=reason, warn=warn)
+    def send_stop_orders(self, job: Job, indices: Iterable[int], sessions: Mapping[str, AgentSession]) -> None:
+        """Sends the agents of these hosts the orders that the state has for these tasks; one frame a host and order."""
+        doomed: dict[tuple[str, StopOrder], list[AttemptRef]] = {}
+        for index in indices:
+            attempt = job.running.get(index)
+            if attempt is not None and attempt.host in sessions:
+                for order in stop_orders_of(job, index):
+                    doomed.setdefault((attempt.host, order), []).append((job.id, index, attempt.number))
+        for (host, order), refs in doomed.items():
+            self.kill(sessions[host], refs, order)
 
     def _send_live(self, session: AgentSession, templates: dict[int, JobTemplate], tasks: list[Assignment]) -> None:
         """Sends one frame with those of the assignments that are still live on the host."""
@@ -219,7 +190,7 @@ class TaskMessages:
         """
         if session.is_outdated:  # It could not read them. They were assigned before the upgrade, but never reached it.
             refs = [(task.job, task.task, task.attempt) for task in tasks]
-            self.kill(session, refs, outcome="returned", reason="its agent is of the previous release")
+            self.kill(session, refs, StopOrder("returned", "its agent is of the previous release"))
             return
         # Such a job never counts as sent, so each of its tasks comes here with the template.
         for job in [job for job, template in templates.items() if LOST in template.spec.env.values()]:

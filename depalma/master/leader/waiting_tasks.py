@@ -47,7 +47,7 @@ class WaitingTasks:
             return
         for task in (*self._tasks, *waiting):  # it may have been cancelled and have ended since the last look
             job, index = task.job, task.ref[1]
-            if job.cancelled or index in job.cancelling or job.state_of(index) == "cancelled":
+            if job.is_cancelled(index) or job.state_of(index) == "cancelled":
                 children = (state.jobs[child] for child in task.children.jobs)
                 self.abandoned.update(child.id for child in children if child.open and child.spec.kind == "function")
         self._tasks = waiting

@@ -56,6 +56,7 @@ class Changes(Struct, gc=False):
     forgotten: list[Job] = field(default_factory=list)  #: to be freed by whoever drains, at the pace that suits it
     audited: list[AuditEntry] = field(default_factory=list)  #: to be written to the files of the audit log
     restored: bool = False  #: the state came from a snapshot
+    stopping: dict[int, list[int]] = field(default_factory=dict)  #: by job, the tasks that have got an order to stop
 
 
 class ClusterState:

@@ -93,8 +93,6 @@ def _check_job(job: Job) -> None:
     _must(not job.cancelled or (not queued and not job.open), f"{name}: cancelled, yet {queued} queued or open")
     _must(not job.asleep or (not live and not job.cancelled), f"{name}: runs before its time")
     _must(not (job.cancelled or job.is_final) or job.suspension is None, f"{name}: over, and suspended")
-    _must(job.cancelling.keys() <= job.running.keys(), f"{name}: {job.cancelling} are to be killed, and on no host")
-    _must(job.pruning.keys() <= job.running.keys(), f"{name}: {job.pruning} are to be pruned, and on no host")
     limit = job.spec.max_running
     _must(not limit or live <= limit or job.revision > 0, f"{name}: {live} live, limit {limit}")
     for position, history in job.histories.items():

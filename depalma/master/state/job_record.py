@@ -35,6 +35,7 @@ from depalma.master.state.task_states import (
 )
 from depalma.master.state.unmet_needs import UnmetNeed
 from depalma.model import AttemptRef, Dependency, JobSpec, Payload, TaskCounts, TaskState
+from depalma.model.attempts.stop_order import StopOrder
 from depalma.model.data.each_file import lacks_tasks
 from depalma.model.data.storage_holds import StorageHold
 from depalma.model.data.task_parts import slurm_index
@@ -61,6 +62,13 @@ class Attempt(Struct, gc=False, array_like=True):
     gpu_parts: int = 0  #: its hundredths of that GPU, if it asked by memory
     worker: AttemptRef | None = None  #: the kept worker that runs it, and holds what it needs
     awaits_room: bool = False  #: it has ended and takes nothing any more, but its results are not stored yet
+    #: At most one for each outcome. They are sorted, so that it makes no difference to the state which came first.
+    stop_orders: tuple[StopOrder, ...] = ()
+
+    def add_stop_order(self, order: StopOrder) -> None:
+        """Adds an order, in place of any with the same outcome."""
+        others = [other for other in self.stop_orders if other.outcome != order.outcome]
+        self.stop_orders = tuple(sorted([*others, order]))
 
 
 _TAKES_NOTHING = ResourceRequest("", "", 0, slots=0)
@@ -105,7 +113,6 @@ class JobRecord:
         "cancel_reason",
         "cancelled",
         "cancelled_by",
-        "cancelling",
         "chunks",
         "code_index",
         "counted",
@@ -175,8 +182,6 @@ class JobRecord:
         self.keeps_arguments = False
         self.cancel_reason = ""  #: set if no user cancelled it, but a failed dependency or a deadline
         self.unmet_need: UnmetNeed | None = None  #: what it has waited for in vain
-        #: by index, why single tasks on hosts are to be killed; a new dict whenever some are added
-        self.cancelling = NONE_CANCELLING
         #: first position and time of what was added together, if its tasks have start deadlines
         self.added: list[tuple[int, float]] = NOTHING_ADDED
         self.asleep = spec.start_at > submitted_at  #: its `start_at` is still in the future
@@ -331,12 +336,15 @@ class JobRecord:
 
     def is_cancelled(self, index: int) -> bool:
         """Returns whether a task on a host is to be killed, and never to run again."""
-        return self.cancelled or index in self.cancelling
+        return self.cancelled or bool(self.stop_reason(index, "cancelled"))
 
-    @property
-    def pruning(self) -> dict[int, str]:
-        """Returns, by index, why tasks on hosts are being pruned."""
-        return self.resumption.pruning if self.resumption is not None else NONE_CANCELLING
+    def stop_reason(self, index: int, outcome: str) -> str:
+        """Returns why a task's live attempt has an order of its own to stop with this outcome; empty if it has none."""
+        attempt = self.running.get(index)
+        for order in attempt.stop_orders if attempt is not None else ():
+            if order.outcome == outcome:
+                return order.reason
+        return ""
 
     def counts(self) -> TaskCounts:
         """Returns the numbers of the job's tasks by state. Those that timed out count as failed."""
@@ -527,7 +535,6 @@ class JobRecord:
 #: Empty containers that all jobs share, to save memory. They must never be changed.
 NO_GANGS: dict[int, GangRun] = {}
 NOTHING_UNMET: dict[Dependency, None] = {}
-NONE_CANCELLING: dict[int, str] = {}
 #: Stands for "no task has ended yet", so that a queued job has no columns; never appended to.
 NOTHING_DONE = Completions(0)
 #: Shared by all jobs whose tasks have no start deadlines; never changed.

@@ -90,10 +90,6 @@ class JobTasks(JobRecord):
             self.awaiting_room -= 1
         elif self._by_request is not None:
             self._by_request[attempt.alternative, attempt.gpu_parts] -= 1
-        if self.cancelling:
-            self.cancelling.pop(index, None)
-        if self.resumption is not None:
-            self.resumption.pruning.pop(index, None)
         self.tally[code] += 1
         self._has_ended()
         done = self.done
@@ -308,9 +304,9 @@ class JobTasks(JobRecord):
         reason: str,
         cancel: Callable[[list[int], str, UnmetNeed | None], None],
         need: UnmetNeed | None = None,
-    ) -> Steps[None]:
-        """Cancels those of the tasks that wait, by `CancelledTasks.cancel`, and marks those on hosts to be killed."""
-        on_hosts: dict[int, str] = {}
+    ) -> Steps[list[int]]:
+        """Cancels those of the tasks that wait, by `CancelledTasks.cancel`. Returns the indices of those on hosts."""
+        on_hosts = []
         for batch in batches(positions):
             waiting = []
             for position in batch:
@@ -318,13 +314,12 @@ class JobTasks(JobRecord):
                     self.delayed.pop(position, None)
                     waiting.append(position)
                 elif self.first + position in self.running:
-                    on_hosts[self.first + position] = reason
+                    on_hosts.append(self.first + position)
             cancel(waiting, reason, need)
             yield
-        if on_hosts:
-            self.cancelling = on_hosts | self.cancelling
         queued = self.states.find(QUEUED, self.cursor)  # `assign` moves the cursor only from a queued task on
         self.cursor = len(self.states) if queued < 0 else queued
+        return on_hosts
 
     def _cancel_queued(self, at: float) -> Steps[int]:
         """Cancels all queued and blocked tasks, and returns their number.

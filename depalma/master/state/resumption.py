@@ -215,15 +215,15 @@ def _view_of(version: Version) -> VersionView:
 
 
 class Resumption(Struct, array_like=True, gc=False):
-    """A job's checkpoints, memory steps, pending requeues and what pruning needs, each by task index."""
+    """A job's checkpoints, memory steps and what pruning needs, each by task index."""
 
     checkpoints: dict[int, TaskCheckpoints] = {}
     #: Of tasks that were killed for memory and have not ended: the step of the job's range that each needs.
     memory_steps: dict[int, int] = {}
     memory_step: int = 0  #: what the job asks for now: the highest step among its queued tasks
-    #: Why running tasks are to be ended and queued again. It is a new dict whenever some are added.
+    #: These two are empty, but in old snapshots (upgrades/snapshots.py). They hold the place of `ladder`.
     requeuing: dict[int, str] = {}
-    pruning: dict[int, str] = {}  #: likewise, why running tasks are to be warned and ended for good
+    pruning: dict[int, str] = {}
     ladder: Ladder = field(default_factory=Ladder)
 
     def current_of(self, index: int) -> Version | None:

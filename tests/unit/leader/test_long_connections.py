@@ -14,6 +14,7 @@ from depalma.master.leader.rates import Rates
 from depalma.master.state import commands as c
 from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import JobSpec, Report
+from depalma.model.attempts.stop_order import StopOrder
 from depalma.model.protocols.agents import Reports
 from tests.unit.leader.test_dispatching import FACTS, StubLeader
 
@@ -31,8 +32,8 @@ async def test_what_is_over_is_forgotten() -> None:
     ):
         await leader.execute(command)
     first, second = Report(1, 0, 1, "cancelled", started_at=3.0, finished_at=4.0), Report(1, 1, 1, "cancelled")
-    sessions.orders.kill(session, [(1, 0, 1), (1, 1, 1)], outcome="moved", reason="a test")
-    sessions.orders.kill(session, [(1, 1, 1)], outcome="cancelled", reason="a test")
+    sessions.orders.kill(session, [(1, 0, 1), (1, 1, 1)], StopOrder("moved", "a test"))
+    sessions.orders.kill(session, [(1, 1, 1)], StopOrder("cancelled", "a test"))
 
     await sessions._record(session, Reports((first,)))
     assert session.killed.keys() == {((1, 1, 1), "moved"), ((1, 1, 1), "cancelled")}

@@ -50,6 +50,11 @@ def facts(slots: int = 2, **changes: object) -> HostFacts:
     return HostFacts(**(values | changes))  # type: ignore[arg-type]
 
 
+def stopping(job: Job, outcome: str) -> list[int]:
+    """Returns the tasks whose attempts have an order to stop with this outcome."""
+    return [index for index in sorted(job.running) if job.stop_reason(index, outcome)]
+
+
 class Bench:
     """Applies commands to two machines; every rule that always holds is checked after each."""
 

@@ -14,6 +14,7 @@ from depalma.master.state.queries.noted_versions import is_unused, job_of, note_
 from depalma.master.state.resumption import Version
 from depalma.model import Payload
 from depalma.model.data.checkpoints import CommitNote, CommitWarning
+from tests.unit.state.conftest import stopping
 from tests.unit.state.test_going_on import heir_of
 from tests.unit.state.test_state_resumption import commit, end, handed_out, start
 
@@ -54,7 +55,7 @@ def test_a_gang_gets_only_a_version_that_all_members_have_of_one_run(bench):
     start(bench, job, 0, 1)
     bench.refused(replace(adoption(bench, job, *notes), versions=(notes[:1],)))
     bench.ok(adoption(bench, job, *notes))
-    assert (handed_out(job), list(job.resumption.requeuing)) == ("a1", [0, 1])
+    assert (handed_out(job), stopping(job, "moved")) == ("a1", [0, 1])
 
 
 def test_a_failed_task_gets_the_version_of_its_forgotten_retry_but_a_success_stays(bench):
@@ -102,7 +103,7 @@ def test_an_heir_gets_what_the_attempt_went_on_to_commit_but_nothing_of_a_retry(
     start(bench, heir, 0, 1)
     bench.ok(commit(bench, heir, "b", index=1))
     bench.ok(adoption(bench, first, noted(first, "f", 9, fence=fence + is_of_retry)))
-    assert (handed_out(heir), list(heir.resumption.requeuing)) == (expected, [] if is_of_retry else [0])
+    assert (handed_out(heir), stopping(heir, "moved")) == (expected, [] if is_of_retry else [0])
     bench.check_snapshot()
 
 

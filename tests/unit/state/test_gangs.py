@@ -11,6 +11,7 @@ from depalma.master.state import commands as c
 from depalma.master.state.queries.explanation import why
 from depalma.master.state.queries.placement_reasons import explain
 from depalma.master.state.queue.gangs import rest_of_gangs
+from depalma.master.state.stop_orders import stop_orders_of
 from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.api.quotes import ALL_QUOTES
 
@@ -118,7 +119,7 @@ def test_a_gang_that_succeeds(bench):
     """Members end when they do; nobody is told to end."""
     job = started(bench)
     end(bench, job, 0)
-    assert rest_of_gangs(job) == {}
+    assert rest_of_gangs(job) == []
     end(bench, job, 1)
     assert (states(job), job.gangs, job.state()) == (["succeeded"] * 2, {}, "succeeded")
 
@@ -130,8 +131,8 @@ def test_a_lost_host_ends_the_rest_and_all_run_again(bench):
     lost = host_of(job, 1)
     bench.lose(lost)
     reason = f"gang member lost: task 1.1 on {lost}: host {lost} was lost: silent"
-    assert {refs[0][:2] for refs in rest_of_gangs(job).values()} == {(1, 2), (1, 3)}
-    assert {why for _, why in rest_of_gangs(job)} == {reason}
+    assert rest_of_gangs(job) == [2, 3]
+    assert {order.reason for index in rest_of_gangs(job) for order in stop_orders_of(job, index)} == {reason}
     assert states(job) == ["succeeded", "blocked", "assigned", "assigned"]
     assert f"runs again when the rest of its gang has ended: {reason}" in explain(bench.state, job, None, ALL_QUOTES)
     bench.host("h5", slots=9)
@@ -168,7 +169,7 @@ def test_a_failure_uses_up_one_retry_of_the_gang(bench):
     bench.dispatch()
     end(bench, job, 2, "failed", exit_code=5)
     assert [word for word in states(job) if word != "assigned"] == ["failed"]
-    (reason,) = {why for _, why in rest_of_gangs(job)}
+    (reason,) = {order.reason for index in rest_of_gangs(job) for order in stop_orders_of(job, index)}
     end(bench, job, 1)
     end(bench, job, 0, "cancelled", error=reason)
     assert (states(job), job.state(), job.exit_code) == (["cancelled", "succeeded", "failed"], "failed", 5)

@@ -13,6 +13,7 @@ from depalma.master.state.jobs import Job
 from depalma.master.state.steps import at_once
 from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.output.ranking import standing
+from tests.unit.state.conftest import stopping
 
 
 def states(job: Job) -> list[str]:
@@ -36,7 +37,7 @@ def test_the_rungs_of_ended_and_running_trials_are_in_the_snapshot(bench: Any) -
     reached = (((job.id, 1, 1), ((0, 0.6),)), ((job.id, 2, 1), ((0, None),)), ((job.id, 1, 7), ((0, 0.1),)))
     for _ in range(2):
         bench.ok(c.ReachRungs("h1", reached, bench.tick()))
-        assert list(job.pruning) == [2]
+        assert stopping(job, "pruned") == [2]
     bench.check_snapshot()
 
 
@@ -62,7 +63,7 @@ def test_a_marked_task_that_ends_by_itself_has_succeeded(bench: Any) -> None:
     job = running(bench, 1)
     prune(bench, job, 0)
     bench.finish((job.id, 0, 1))
-    assert (states(job), job.pruning) == (["succeeded"], {})
+    assert (states(job), stopping(job, "pruned")) == (["succeeded"], [])
 
 
 def test_the_next_steps_go_on_without_the_pruned_trials(bench: Any) -> None:

@@ -10,6 +10,7 @@ from depalma.master.state.snapshot.new_cluster import blobs_of
 from depalma.master.state.steps import at_once
 from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.submission.reuse import COMPARED_BY_CONTENTS, NOT_COMPARED
+from tests.unit.state.conftest import stopping
 from tests.unit.state.reuse_makers import comparison
 
 OUTPUTS = Payload(digest="b" * 64, size_bytes=9)
@@ -111,7 +112,7 @@ def test_a_reused_trial_sets_the_mark_for_those_that_run(bench):
     ((_, ref),) = bench.dispatch()
     bench.ok(c.ReachRungs("h1", ((ref, ((0, 0.5),)),), bench.tick()))
 
-    assert list(second.pruning) == [1]
+    assert stopping(second, "pruned") == [1]
 
 
 def test_the_fields_that_are_not_compared_as_they_are_exist():

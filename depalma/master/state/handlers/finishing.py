@@ -139,11 +139,11 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | L
             pruning.enter(job, report.task, report.rungs, has_succeeded=report.outcome == "succeeded")
         if report.fault is not None and state.replays_before(5):  # Old rule: faults do not count.
             report = replace(report, fault=None)
-        if job.resumption is not None and report.task in job.resumption.requeuing:
+        if attempt.stop_orders and (reason := job.stop_reason(report.task, "moved")):
             # A program that asks to be queued again often exits at once, before its agent has heard of that.
             if state.replays_before(6):  # Old rule: the problem is dropped.
                 report = replace(report, checkpoint_problem="")
-            reason = with_checkpoint_problem(job.resumption.requeuing[report.task], report.checkpoint_problem)
+            reason = with_checkpoint_problem(reason, report.checkpoint_problem)
             report = replace(
                 report, outcome="moved", error=reason, exception=None, error_code="", result=None, outputs=None
             )
@@ -257,15 +257,15 @@ def _end_attempt(
     state: ClusterState, job: Job, attempt: Attempt, report: Report, decision: _Decision, at: float, endings: _Endings
 ) -> None:
     """Ends an attempt that has left its host: the task ends with it, or goes back to the queue."""
-    if report.task in job.pruning and decision.code != SUCCEEDED and not job.is_cancelled(report.task):
-        report, decision = _as_pruned(report, job.pruning[report.task]), _Decision(PRUNED, False, False, WORDS[PRUNED])
+    why_pruned = job.stop_reason(report.task, "pruned")
+    if why_pruned and decision.code != SUCCEEDED and not job.is_cancelled(report.task):
+        report, decision = _as_pruned(report, why_pruned), _Decision(PRUNED, False, False, WORDS[PRUNED])
     quick_losses = _quick_losses(state, job, attempt, report, decision, at)
     if decision.again and quick_losses >= MOST_QUICK_LOSSES:
         why = f"given up, because its host was lost soon after its start {quick_losses} times in a row"
         report, decision = replace(report, error=f"{why}: {report.error}"), decision._replace(again=False)
     index, again = report.task, decision.again
     if job.resumption is not None:
-        job.resumption.requeuing.pop(index, None)
         if report.fault is not None and report.fault.kind == faults.LOST_VERSION:
             checkpoints.drop_lost_version(job, index, report.fault.blob)
         elif decision.back_to is not None:

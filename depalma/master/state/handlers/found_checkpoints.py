@@ -14,7 +14,9 @@ from depalma.master.state.queue.awaited_ends import end_of
 from depalma.master.state.queue.gangs import committing_members, positions_with
 from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, as_inherited, versions_for
 from depalma.master.state.resumption import KEPT_VERSIONS, TaskCheckpoints, Version
+from depalma.master.state.stop_orders import order_to_stop
 from depalma.master.state.task_states import SUCCEEDED
+from depalma.model.attempts.stop_order import StopOrder
 from depalma.model.data.checkpoints import CommitNote
 
 _LARGEST_NUMBER = 1 << 50
@@ -50,10 +52,10 @@ def _noted_version(note: CommitNote) -> Version:
 def _go_on(state: ClusterState, job: Job, task: int, at: float) -> None:
     """Marks the running attempts of a task and its gang for requeuing, so that they resume from the adopted
     checkpoint."""
-    resumption, number = job.ensure_resumption(), job.checkpoint_number(task)
+    number = job.checkpoint_number(task)
     reason = f"it goes on from version {number} of its checkpoint, which was found after a restore"
-    if marked := {index: reason for index in _running(job, task) if not job.is_cancelled(index)}:
-        resumption.requeuing = resumption.requeuing | marked
+    indices = [index for index in _running(job, task) if not job.is_cancelled(index)]
+    order_to_stop(state, job, indices, StopOrder("moved", reason))
     state.events.add("job.checkpoint_found", at, job=job.id, detail={"task": task, "version": number})
     state.changes.jobs.add(job.id)
 

@@ -12,7 +12,11 @@ from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.task_cancellation import tasks_problem
 from depalma.master.state.jobs import Job
 from depalma.master.state.steps import Steps, batches
+from depalma.master.state.stop_orders import order_to_stop
+from depalma.model.attempts.stop_order import StopOrder
 from depalma.model.submission.pruning import Rungs
+
+_FELL_BEHIND = StopOrder("pruned", "it was not among the best third of the trials that had come as far", warn=True)
 
 
 @handler
@@ -23,7 +27,7 @@ def reach_rungs(state: ClusterState, command: ReachRungs) -> Steps[Applied | Log
         return LogCommandRejected("unknown_host", f"there is no host {command.host}")
     for ref, rungs in command.attempts:
         if ref in host.attempts and enter(job := state.jobs[ref[0]], ref[1], rungs):
-            _mark(state, job, [ref[1]], "it was not among the best third of the trials that had come as far")
+            order_to_stop(state, job, [ref[1]], _FELL_BEHIND)
         yield
     return Applied(None, state.version)
 
@@ -56,17 +60,13 @@ def prune_tasks(state: ClusterState, command: PruneTasks) -> Steps[Applied | Log
             else:
                 spared.append(place)
         yield
+    order = StopOrder("pruned", f"pruned by {command.by}" if command.by else "pruned on request", warn=True)
     for job_id, indices in marked.items():
-        _mark(state, state.jobs[job_id], indices, f"pruned by {command.by}" if command.by else "pruned on request")
+        order_to_stop(state, state.jobs[job_id], indices, order)
         yield
     state.dedup.keep("prune_tasks", command.request, tuple(spared), command.at)
     return Applied(tuple(spared), state.version)
 
 
 def _is_doomed(job: Job, index: int) -> bool:
-    return job.is_cancelled(index) or index in job.pruning
-
-
-def _mark(state: ClusterState, job: Job, indices: list[int], reason: str) -> None:
-    job.ensure_resumption().pruning = job.pruning | dict.fromkeys(indices, reason)
-    state.changes.jobs.add(job.id)
+    return job.is_cancelled(index) or bool(job.stop_reason(index, "pruned"))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import filterfalse
 
 from depalma.master.state.cancelled_tasks import CancelledTasks
 from depalma.master.state.cluster_state import ClusterState
@@ -13,7 +14,9 @@ from depalma.master.state.handlers.validation import bad_field, text_problem
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.gangs import gang_of, members
 from depalma.master.state.steps import Steps
+from depalma.master.state.stop_orders import order_to_stop
 from depalma.master.state.task_states import FINAL_CODES
+from depalma.model.attempts.stop_order import StopOrder
 
 
 @handler
@@ -47,7 +50,8 @@ def _cancel(state: ClusterState, job: Job, indices: list[int], command: CancelTa
         _end_gangs(job, indices, reason) if job.request.gang else sorted({index - job.first for index in indices})
     )
     cancelled = CancelledTasks(state, job, command.at, reason)
-    yield from job.cancel_tasks(positions, reason, cancelled.cancel)
+    on_hosts = yield from job.cancel_tasks(positions, reason, cancelled.cancel)
+    order_to_stop(state, job, filterfalse(job.is_cancelled, on_hosts), StopOrder("cancelled", reason))
     cancelled.add_events()
     if job.waits and not (job.queued or job.open):  # nothing is left that could wait
         yield from state.cancel_in_steps(job, command.at, command.by)
@@ -92,10 +96,7 @@ def requeue_tasks(state: ClusterState, command: RequeueTasks) -> Applied | LogCo
         return LogCommandRejected("not_restartable", f"job {job.id} is not restartable, so its tasks cannot run again")
     indices = job.running if command.indices is None else command.indices
     reason = f"queued again by {command.by}" if command.by else "queued again on request"
-    marked = {index: reason for index in indices if index in job.running and not job.is_cancelled(index)}
-    if marked:
-        resumption = job.ensure_resumption()
-        resumption.requeuing = resumption.requeuing | marked
-        state.changes.jobs.add(job.id)
+    marked = sorted({index for index in indices if index in job.running and not job.is_cancelled(index)})
+    order_to_stop(state, job, marked, StopOrder("moved", reason))
     state.dedup.keep("requeue_tasks", command.request, len(marked), command.at)
     return Applied(len(marked), state.version)

@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterator
 
 from depalma.master.state.jobs import Job
 from depalma.master.state.task_states import BLOCKED, FAILURES, QUEUED, WORDS
-from depalma.model import AttemptRef
 from depalma.model.api.quotes import NO_QUOTES, Quotes
 
 _IS_FAILURE = bytes(code in FAILURES for code in range(256))
@@ -63,15 +62,10 @@ def failed_members(job: Job) -> Iterator[int]:
         position = has_failed.find(True, positions.stop)
 
 
-def rest_of_gangs(job: Job) -> dict[tuple[str, str], list[AttemptRef]]:
-    """Returns the attempts that must end because another member of their gang has, by host and reason."""
-    found: dict[tuple[str, str], list[AttemptRef]] = {}
-    for number, run in job.gangs.items():
-        for index in _indices(job, number) if run.ending else ():
-            attempt = job.running.get(index)
-            if attempt is not None:
-                found.setdefault((attempt.host, run.ending), []).append((job.id, index, attempt.number))
-    return found
+def rest_of_gangs(job: Job) -> list[int]:
+    """Returns the indices of the tasks on hosts that must end because another member of their gang has."""
+    ending = (number for number, run in job.gangs.items() if run.ending)
+    return [index for number in ending for index in _indices(job, number) if index in job.running]
 
 
 def gang_line(job: Job, index: int) -> str:

@@ -58,7 +58,7 @@ from depalma.model import Payload
 from depalma.upgrades import snapshots as old_snapshots
 
 #: Raised by each release that stores anything in another form.
-FORMAT = 3
+FORMAT = 4
 #: Rows, histories or chunks of one job that stand together; a piece is closed once it has so many bytes.
 ROWS = 1_000
 PIECE_BYTES = 256 * 1024
@@ -202,8 +202,10 @@ def decode(pieces: Iterable[bytes]) -> tuple[ClusterState, str]:
             first, further = old_snapshots.split_format_1(head)
         else:
             first, further = _first.decode(head), map(_piece.decode, rest)
-        if number < FORMAT:
+        if number < 3:
             further = map(old_snapshots.upgraded_piece, further)
+        if number < 4:
+            further = map(old_snapshots.with_stop_orders, further)
         state, state_hash = _Reader(first).read(further)
         for job in state.jobs.values():
             _settle(state, job)

@@ -60,7 +60,7 @@ class JobRecord(Struct, array_like=True, gc=False):
     suspension: Suspension | None = None
     added: list[tuple[int, float]] = []
     submitted_by: str = ""
-    cancelling: list[tuple[int, str]] = []
+    cancelling: list[tuple[int, str]] = []  #: empty, but in old snapshots (upgrades/snapshots.py)
     resumption: Resumption | None = None
     sources: JobSources | None = None
     revision: int = 0
@@ -161,7 +161,7 @@ def job_record(
         job.suspension,
         job.added,
         job.submitted_by,
-        list(job.cancelling.items()),
+        [],
         job.resumption,
         job.sources,
         job.revision,
@@ -210,8 +210,6 @@ def job_of(record: JobRecord, seen: dict[Payload, Payload]) -> Job:
     job.revision, job.earlier_requests = record.revision, record.earlier_requests
     if job.memory_step or job.revision:
         job.request = job.request_at(job.memory_step)
-    if record.cancelling:
-        job.cancelling = dict(record.cancelling)
     if record.gangs:
         job.gangs = dict(record.gangs)
     job.blocked, job.delayed = job.states.count(BLOCKED), dict(record.delayed)
