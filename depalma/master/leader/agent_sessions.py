@@ -9,7 +9,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterable
-from operator import attrgetter
+from itertools import groupby
+from operator import attrgetter, itemgetter
 
 import msgspec
 from aiohttp import WSMsgType, web
@@ -136,7 +137,8 @@ class AgentSessions:
         session = self.by_host.get(host)
         if session is None:
             return Eviction()
-        return Eviction(session.killed.get((ref, "moved"), ""), session.preempted_for.get(ref, 0))
+        order = session.killed.get((ref, "moved"))
+        return Eviction(order.reason if order else "", session.preempted_for.get(ref, 0))
 
     def clones(self) -> dict[str, str]:
         """Returns the hosts whose name a second agent asks for, with its address."""
@@ -313,14 +315,9 @@ class AgentSessions:
         self.suspensions.begin(session)
         end_retired(session, state.hosts[session.host])
         self.assign(session, sorted(counted - running - ended))
-        doomed = [ref for ref in counted if state.jobs[ref[0]].cancelled]
-        self.orders.kill(session, sorted(doomed), outcome="cancelled", reason="job cancelled")
-        for job in sorted({ref[0] for ref in counted}):
+        for job, refs in groupby(sorted(counted), key=itemgetter(0)):
+            self.orders.send_stop_orders(state.jobs[job], [ref[1] for ref in refs], {session.host: session})
             self.orders.send_changes(state.jobs[job], {session.host: session})
-            self.orders.kill_cancelled_tasks(state.jobs[job], {session.host: session})
-            self.orders.kill_requeued_tasks(state.jobs[job], {session.host: session})
-            self.orders.kill_pruned_tasks(state.jobs[job], {session.host: session})
-            self.orders.kill_rest_of_gangs(state.jobs[job], {session.host: session})
         # Entries that the agent has applied without a recorded acknowledgement are sent again, to be acknowledged
         # again.
         session.code_sent = min(hello.code_index, state.hosts[session.host].code_index)

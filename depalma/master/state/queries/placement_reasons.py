@@ -80,10 +80,10 @@ def _task_lines(state: ClusterState, job: Job, index: int, quotes: Quotes) -> li
         lines.append(f"its job is {suspended_reason(job)}")
     if job.cancelled:
         lines.append(_cancel_line(job))
-    elif index in job.cancelling:
-        lines.append(f"{job.cancelling[index]}: it is being stopped")
-    elif index in job.pruning:
-        lines.append(f"being pruned: {job.pruning[index]}")
+    elif reason := job.stop_reason(index, "cancelled"):
+        lines.append(f"{reason}: it is being stopped")
+    elif reason := job.stop_reason(index, "pruned"):
+        lines.append(f"being pruned: {reason}")
     return lines
 
 
