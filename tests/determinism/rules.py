@@ -20,8 +20,8 @@ from tests.determinism.reachable_code import Definition
 LIBRARY_NAMES = (
     "array.array", "bisect.*", "collections.*", "functools.cache", "functools.lru_cache", "functools.partial",
     "hashlib.blake2b", "hashlib.sha256", "heapq.*", "itertools.*", "math.ceil", "math.floor", "math.frexp", "math.inf",
-    "math.isfinite", "math.ldexp", "msgspec.*", "operator.attrgetter", "operator.itemgetter", "re.ASCII", "re.DOTALL",
-    "re.Match", "re.Pattern", "struct.*", "sys.intern", "typing.*",
+    "math.isfinite", "math.isnan", "math.ldexp", "msgspec.*", "operator.attrgetter", "operator.itemgetter", "re.ASCII",
+    "re.DOTALL", "re.Match", "re.Pattern", "struct.*", "sys.intern", "typing.*",
 )  # fmt: skip
 #: These are allowed with a constant pattern, which is checked.
 PATTERN_FUNCTIONS = ("re.compile", "re.findall", "re.fullmatch", "re.match", "re.search")

@@ -24,6 +24,7 @@ RETURNED = 100
 #: …or ended it because the host was to be free of work.
 MOVED = 101
 _BACK = {RETURNED: "returned", MOVED: "moved"}
+#: Kinds of events that follow automatically, so that nobody is named as their cause.
 _CONSEQUENCES = frozenset({"job.finished", "task.cancelled", "host.drained"})
 
 Detail = Mapping[str, str | int | float | bool | None]
@@ -111,14 +112,20 @@ class EventLog:
             records.popleft()
 
     def sign(self, first: int, user: str, *, claimed: bool) -> None:
-        """Names the `user` who caused them in the events from number `first` on, except in mere consequences.
+        """Sets `by` on the events from number `first` on, except on those that follow automatically.
 
-        `claimed` marks the name as one that no personal token proves.
+        An event that already names somebody keeps that name. `claimed` marks it as one that no personal token proves.
         """
+        if not user:
+            return
         for record in reversed(self.records):
             if record.first < first:
                 return
             detail = record.detail or {}
-            if user and record.kind not in _CONSEQUENCES and detail.get("by") != "":
-                signed = {"by": user, **detail, "claimed": True} if claimed else {"by": user, **detail}
-                force_setattr(record, "detail", signed)  # in place: `fresh` has the same record, and nobody else yet
+            # An empty `by` says that nobody has asked, as when a job is cancelled because its source has failed.
+            if record.kind in _CONSEQUENCES or detail.get("by") == "":
+                continue
+            signed = {"by": user, **detail}
+            if claimed:
+                signed["claimed"] = True
+            force_setattr(record, "detail", signed)  # In place: `fresh` has the same record, and nobody else yet.

@@ -8,6 +8,7 @@ them all. Which rungs count depends on how long a trial is, which only the maste
 from __future__ import annotations
 
 from bisect import bisect_left, insort
+from math import isnan
 
 from msgspec import Struct
 
@@ -35,10 +36,17 @@ def rung_of(step: float, progress: float | None) -> int | None:
     return rung if rung >= 0 else None
 
 
+def _score_of(value: float | None, *, highest_wins: bool) -> float:
+    """Returns a reported value as a score, of which the lowest is always the best. NaN is the worst either way."""
+    if value is None or isnan(value):
+        return _WORST
+    return -value if highest_wins else value
+
+
 class Ladder(Struct, array_like=True, gc=False):
     """The values that the trials of one job have had at the rungs."""
 
-    #: By rung, in rising order. Where the highest value is the best, they are negated. NaN is infinity here.
+    #: By rung, the best first (see `_score_of`).
     scores: dict[int, list[float]] = {}
     reached: dict[int, dict[int, float]] = {}  #: by task and rung, the same scores
     finish: int = -1  #: the highest rung of a trial that has succeeded
@@ -58,11 +66,12 @@ class Ladder(Struct, array_like=True, gc=False):
             reached = self.reached.setdefault(task, {})
             if rung in reached:
                 continue
-            score = reached[rung] = _WORST if value is None or value != value else -value if highest_wins else value
+            score = reached[rung] = _score_of(value, highest_wins=highest_wins)
             scores = self.scores.setdefault(rung, [])
             insort(scores, score)
             if self.counts(rung):
-                is_behind = score == _WORST or bisect_left(scores, score) * FACTOR >= len(scores)
+                better_trials = bisect_left(scores, score)
+                is_behind = score == _WORST or better_trials * FACTOR >= len(scores)
         return is_behind
 
     def enter_copy(self, task: int, other: Ladder, other_task: int) -> None:
