@@ -194,165 +194,203 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     are empty each task's argument carries its own. Arguments of functions are pickles that only a worker opens.
     """
 
-    # Each `Option` is a row of the table of options (ADR 0054). Add fields only at the end.
+    # Each field has an `Option`, which is a row of the table of options (ADR 0054). Add fields only at the end.
     # fmt: off
-    kind: Literal["command", "function"]
+    kind: Annotated[Literal["command", "function"], Option(seen_by="everybody")]
     name: Annotated[str, Option("--name NAME", "text", "common", label="Name", form="",
-        help="A name for the job.", unset="that of the script or program")] = ""
+        help="A name for the job.", unset="that of the script or program", seen_by="everybody", compared="never")] = ""
     user: Annotated[str, Option("--user USER", "text", label="User", form="",
-        help="The user that the job belongs to.", unset="your login name")] = ""
+        help="The user that the job belongs to.", unset="your login name", seen_by="everybody")] = ""
     priority: Annotated[int, Option("--priority N", "whole", "when", range=(-MAX_PRIORITY, MAX_PRIORITY),
-        label="Priority", form="0", changeable=True, help="Jobs with a higher number start first.", unset="0")] = 0
+        label="Priority", form="0", changeable=True, help="Jobs with a higher number start first.", unset="0",
+        seen_by="everybody", compared="never")] = 0
     tags: Annotated[tuple[str, ...], Option("--tag TAG", "texts", label="Tags", form="",
-        help="A tag to find the job by.")] = ()
+        help="A tag to find the job by.", seen_by="everybody", compared="never")] = ()
     group: Annotated[str, Option("--group GROUP", "text", "where", label="Group", form="Any", changeable=True,
-        help="Run only on hosts of this group.")] = ""
+        help="Run only on hosts of this group.", seen_by="everybody", compared="never")] = ""
     on_host: Annotated[str, Option("--on-host HOST", "text", "where", changeable=True,
-        help="Run only on this host.")] = ""
-    argv: tuple[str, ...] = ()
+        help="Run only on this host.", seen_by="everybody", compared="never")] = ""
+    argv: Annotated[tuple[str, ...], Option(seen_by="readers")] = ()
     cwd: Annotated[str,
         Option("--cwd DIR", "text", "files", label="Directory", form="A new one",
             help="Run in this directory of the host. By default, a script or ./program runs in the current directory "
-            "if hosts share it, and all else in a scratch directory."),
+            "if hosts share it, and all else in a scratch directory.", seen_by="readers"),
         Option("--in-scratch", "switch", "files", keyword="in_scratch",
             not_in=("notebook",), help="Run a script in a scratch directory, even if hosts share yours.")] = ""
     env: Annotated[dict[str, str], Option("--env K=V", "texts", "packages",
-        help="Set an environment variable. Without =V, it gets your value.")] = {}
-    function: str = ""
-    function_pickle: Payload | None = None
+        help="Set an environment variable. Without =V, it gets your value.",
+        seen_by="owner", compared="by_contents")] = {}
+    function: Annotated[str, Option(seen_by="readers")] = ""
+    function_pickle: Annotated[Payload | None, Option(seen_by="owner")] = None
     #: the number of tasks; for an open job, those known at submission
     count: Annotated[int, Option("--array INDICES", "text", "common", keyword="array", range=(0, MAX_TASKS),
         not_in=(*_ATTENDED, "map"), help="Run a task for each index, such as 0-99 or 1,3,7-9. "
-        "It is in $DEPALMA_TASK_INDEX. With 0-99%10, ten run at once.")] = 1
-    first_index: Annotated[int, Option(range=(0, 1 << 40))] = 0  #: index of the first task (arrays may start anywhere)
-    arguments: Payload | None = None  #: packed (see items.py), one an index; None = tasks without argument
+        "It is in $DEPALMA_TASK_INDEX. With 0-99%10, ten run at once.",
+        seen_by="everybody", compared="by_contents")] = 1
+    #: index of the first task (arrays may start anywhere)
+    first_index: Annotated[int, Option(range=(0, 1 << 40), seen_by="everybody", compared="by_contents")] = 0
+    #: packed (see items.py), one an index; None = tasks without argument
+    arguments: Annotated[Payload | None, Option(seen_by="owner", compared="by_contents")] = None
     #: tasks may be added until the job is closed
-    open: Annotated[bool, Option(kind="switch", copied=False, scheduled=False)] = False
+    open: Annotated[bool, Option(kind="switch", copied=False, scheduled=False,
+        seen_by="everybody", compared="never")] = False
     cpus: Annotated[float, Option("--cpus N", "number", "common", label="CPUs", form="1", changeable=True,
-        help="CPUs for each task.", unset="1")] = 1.0
+        help="CPUs for each task.", unset="1", seen_by="everybody", compared="never")] = 1.0
     memory_bytes: Annotated[int, Option("--memory SIZE[..MAX]", "size", "common", range=_ANY_SIZE, label="Memory",
         form="No limit", changeable=True, nested=False, help="Memory for each task, such as 500M or 2G. A task that "
-        "uses more is killed. With 4G..32G it then runs again with twice as much, up to 32G.")] = 0
+        "uses more is killed. With 4G..32G it then runs again with twice as much, up to 32G.",
+        seen_by="everybody", compared="never")] = 0
     max_running: Annotated[int, Option("-j --max-running --jobs N", "whole", "common", range=(0, MAX_TASKS),
         not_in=(*_ATTENDED, "submit", "cron"), changeable=True,
-        help="Run at most N tasks at once.", unset="no limit")] = 0
+        help="Run at most N tasks at once.", unset="no limit", seen_by="everybody", compared="never")] = 0
     retries: Annotated[int, Option("--retries N", "whole", "retries", range=_ATTEMPTS, label="Retries", form="0",
-        changeable=True, not_in=("notebook",), help="Run a failed task again up to N times.", unset="0")] = 0
+        changeable=True, not_in=("notebook",), help="Run a failed task again up to N times.", unset="0",
+        seen_by="everybody", compared="never")] = 0
     timeout_s: Annotated[float, Option("--timeout TIME", "duration", "common", range=_ANY_TIME, label="Time limit",
         form="No limit", changeable=True,
-        help="The time limit of each task, such as 90s, 15m or 2d.", unset="none")] = 0.0
+        help="The time limit of each task, such as 90s, 15m or 2d.", unset="none",
+        seen_by="everybody", compared="never", concerns_agents=True)] = 0.0
     grace_s: Annotated[float, Option("--grace TIME", "duration", "long", range=(0, _DAY_S), label="Grace time",
-        help="Time between SIGTERM and SIGKILL when a task is stopped.", unset="5s")] = 5.0
+        help="Time between SIGTERM and SIGKILL when a task is stopped.", unset="5s",
+        seen_by="everybody", compared="never")] = 5.0
     restartable: Annotated[bool, Option("--not-restartable", "switch", "retries", label="Restartable",
-        help="Do not run a task again if its host is lost.")] = True
+        help="Do not run a task again if its host is lost.", seen_by="everybody", compared="never")] = True
     hold: Annotated[bool, Option("--hold", "switch", "when", not_in=(*_ATTENDED, "cron"), copied=False, nested=False,
-        help="Do not start the job until you `release` it.")] = False
+        help="Do not start the job until you `release` it.", seen_by="everybody", compared="never")] = False
     code_index: Annotated[int, Option("--code-index N", "whole", "packages",
-        not_in=("notebook",), help="Use this version of the code log.", unset="the newest")] = -1
-    python: str = ""  #: `3.11` of the submitter for function jobs with pickles; empty = any
+        not_in=("notebook",), help="Use this version of the code log.", unset="the newest",
+        seen_by="everybody", compared="by_contents")] = -1
+    #: `3.11` of the submitter for function jobs with pickles; empty = any
+    python: Annotated[str, Option(keyword="python_version", seen_by="everybody")] = ""  # `--python` has that keyword.
     stdout: Annotated[str, Option("--stdout FILE", "text", "files", label="Stdout file", not_in=_ATTENDED,
-        help="Write stdout to this file on the host. %j is the job, %t the task, %a the attempt.")] = ""
+        help="Write stdout to this file on the host. %j is the job, %t the task, %a the attempt.",
+        seen_by="readers")] = ""
     stderr: Annotated[str, Option("--stderr FILE", "text", "files", label="Stderr file", not_in=_ATTENDED,
-        help="Write stderr to this file on the host.")] = ""
+        help="Write stderr to this file on the host.", seen_by="readers")] = ""
     cpu_time_s: Annotated[float, Option("--cpu-time TIME", "duration", "limits", range=_ANY_TIME, label="CPU limit",
-        help="The CPU time that a task may use, such as 15m.")] = 0.0
+        help="The CPU time that a task may use, such as 15m.", seen_by="everybody", compared="never")] = 0.0
     max_processes: Annotated[int, Option("--max-processes N", "whole", "limits", range=(1, 4_000_000),
-        label="Process limit", help="How many processes a task may have at once.")] = 0
+        label="Process limit", help="How many processes a task may have at once.",
+        seen_by="everybody", compared="never")] = 0
     max_files: Annotated[int, Option("--max-files N", "whole", "limits", range=(16, 1 << 20), label="File limit",
-        help="How many files each process may have open.")] = 0
+        help="How many files each process may have open.", seen_by="everybody", compared="never")] = 0
     max_output_bytes: Annotated[int, Option("--max-output SIZE", "size", "limits", range=_ANY_SIZE,
-        label="Output limit", not_in=("notebook",), help="How much a task may write to stdout and stderr.")] = 0
+        label="Output limit", not_in=("notebook",), help="How much a task may write to stdout and stderr.",
+        seen_by="everybody", compared="never")] = 0
     scratch_bytes: Annotated[int, Option("--scratch SIZE", "size", "limits", range=_ANY_SIZE, label="Disk limit",
-        help="Disk space that a task's scratch directory may use.")] = 0
-    isolate: Annotated[bool, Option(kind="switch", label="Isolated")] = False  #: each call has a process of its own
+        help="Disk space that a task's scratch directory may use.", seen_by="everybody", compared="never")] = 0
+    #: each call has a process of its own
+    isolate: Annotated[bool, Option(kind="switch", label="Isolated", seen_by="everybody")] = False
     #: an archive (task_files.py), unpacked into the scratch directory before the start
     inputs: Annotated[Payload | None, Option("--input PATH[=NAME]", "texts", "files", nested=False,
         help="A file or directory to put into the scratch directory first. job:42 waits for that job, and brings its "
-        "files; job:42.7 does so for one task.")] = None
+        "files; job:42.7 does so for one task.", seen_by="owner", compared="by_contents")] = None
     outputs: Annotated[tuple[str, ...], Option("--output GLOB", "texts", "files", label="Result files",
         form="Such as *.png", nested=False,
-        help="Keep these files when a task ends. Get them with `result --output`.")] = ()
+        help="Keep these files when a task ends. Get them with `result --output`.", seen_by="readers")] = ()
     labels: Annotated[tuple[str, ...], Option("--label RULE", "texts", "where", label="Host labels", form="Any",
-        changeable=True, help="Run only on hosts whose labels match: K=V, K!=V, 'K in A,B', K, 'K>N', 'K<N'.")] = ()
+        changeable=True, help="Run only on hosts whose labels match: K=V, K!=V, 'K in A,B', K, 'K>N', 'K<N'.",
+        seen_by="everybody", compared="never")] = ()
     prefer: Annotated[tuple[str, ...], Option("--prefer RULE", "texts", "where", label="Prefers",
-        help="Prefer hosts whose labels match.")] = ()
+        help="Prefer hosts whose labels match.", seen_by="everybody", compared="never")] = ()
     gpus: Annotated[int | float, Option("--gpus N", "number", "common", label="GPUs", form="0", changeable=True,
-        nested=False, help="GPUs for each task. With 0.5, two tasks share one GPU.")] = 0
+        nested=False, help="GPUs for each task. With 0.5, two tasks share one GPU.",
+        seen_by="everybody", compared="never")] = 0
     resources: Annotated[dict[str, int] | None, Option("--resource NAME=N", "counts", "where", changeable=True,
-        nested=False, help="Countable resources that a task needs, such as licences.")] = None
+        nested=False, help="Countable resources that a task needs, such as licences.",
+        seen_by="everybody", compared="never")] = None
     pack: Annotated[bool, Option("--pack", "switch", "where", label="Packs hosts",
-        not_in=_ATTENDED, help="Fill one host after the other, instead of spreading tasks.")] = False
+        not_in=_ATTENDED, help="Fill one host after the other, instead of spreading tasks.",
+        seen_by="everybody", compared="never")] = False
     limits: Annotated[dict[str, int] | None, Option("--limit TAG=N", "counts", "when", label="Tag limits", nested=False,
-        help="Give the job this tag, and run at most N tasks with it at once in the cluster.")] = None
+        help="Give the job this tag, and run at most N tasks with it at once in the cluster.",
+        seen_by="everybody", compared="never")] = None
     preempt: Annotated[bool, Option("--preempt", "switch", "when", label="Preempts",
-        help="Stop tasks of lower priority to make room. They run again later.")] = False
+        help="Stop tasks of lower priority to make room. They run again later.",
+        seen_by="everybody", compared="never")] = False
     backoff_s: Annotated[float, Option("--backoff TIME", "duration", "retries", range=(0, _DAY_S), label="Backoff",
         not_in=("notebook",),
-        help="Wait this long before a retry. The wait doubles each time, up to an hour.", unset="0")] = 0.0
+        help="Wait this long before a retry. The wait doubles each time, up to an hour.", unset="0",
+        seen_by="everybody", compared="never")] = 0.0
     retry_exit_codes: Annotated[tuple[int, ...], Option("--retry-exit-code CODE", "wholes", "retries",
         label="Retried codes", not_in=("notebook",),
-        help="Retry only after this exit code. Signal n counts as 128+n.")] = ()
+        help="Retry only after this exit code. Signal n counts as 128+n.", seen_by="everybody", compared="never")] = ()
     timeout_retries: Annotated[int, Option("--timeout-retries N", "whole", "retries", range=_ATTEMPTS,
         label="Timeout retries", not_in=("notebook",),
-        help="Retry up to N times after a timeout.", unset="it counts among --retries")] = -1
+        help="Retry up to N times after a timeout.", unset="it counts among --retries",
+        seen_by="everybody", compared="never")] = -1
     lost_retries: Annotated[int, Option("--lost-retries N", "whole", "retries", range=_ATTEMPTS, label="Lost retries",
-        help="Retry up to N times when the host is lost.", unset="until 50 quick losses in a row")] = -1
+        help="Retry up to N times when the host is lost.", unset="until 50 quick losses in a row",
+        seen_by="everybody", compared="never")] = -1
     start_within_s: Annotated[float, Option("--start-within TIME", "duration", "when", range=_ANY_TIME,
-        label="Start within", help="Cancel the job if it has not started within this time.")] = 0.0
+        label="Start within", help="Cancel the job if it has not started within this time.",
+        seen_by="everybody", compared="never")] = 0.0
     start_at: Annotated[float, Option("--at TIME", "moment", "when", range=(0, LATEST_AT), label="Earliest start",
         changeable=True, copied=False,
-        help="Do not start before this time, such as 03:00, +2h or 2026-11-27T03:00.")] = 0.0
+        help="Do not start before this time, such as 03:00, +2h or 2026-11-27T03:00.",
+        seen_by="everybody", compared="never")] = 0.0
     after: Annotated[tuple[Dependency, ...],
         Option("--after JOB[:ok|fail|any]", "texts", "when", copied=False, scheduled=False, nested=False,
-            help="Start when this job has succeeded (ok, the default), failed, or ended in any way."),
+            help="Start when this job has succeeded (ok, the default), failed, or ended in any way.",
+            seen_by="everybody", compared="by_contents"),
         Option("--after-each JOB[:ok|fail|any]", "texts", "when", keyword="after_each", copied=False, scheduled=False,
             nested=False, not_in=_ATTENDED,
             help="Each task waits for the task of this job with the same index.")] = ()
     #: -1 = all tasks of the job start together; 0 = each starts alone
     gang: Annotated[int, Option("--gang [N]", "whole", "where", not_in=_ATTENDED, nested=False,
-        help="Start N tasks together or none of them. Without N, that means all tasks of the job.")] = 0
+        help="Start N tasks together or none of them. Without N, that means all tasks of the job.",
+        seen_by="everybody")] = 0
     task_start_within_s: Annotated[float, Option("--task-start-within TIME", "duration", "when", range=_ANY_TIME,
         label="Host within", not_in=_ATTENDED,
-        help="Cancel each task that has not got a host within this time.")] = 0.0
+        help="Cancel each task that has not got a host within this time.", seen_by="everybody", compared="never")] = 0.0
     stdin: Annotated[Payload | None, Option("--stdin FILE", "text", "files", not_in=("notebook",), nested=False,
-        help="Each task reads this local file on stdin. With -, it reads your stdin.")] = None
+        help="Each task reads this local file on stdin. With -, it reads your stdin.", seen_by="owner")] = None
     alternatives: Annotated[tuple[Alternative, ...], Option("--or NAME=VALUE,…", "texts", "where", nested=False,
-        help="Other resources that a task can also run with, such as cpus=16,memory=8G.")] = ()
+        help="Other resources that a task can also run with, such as cpus=16,memory=8G.",
+        seen_by="everybody", compared="never")] = ()
     survive_s: Annotated[float, Option("--survive TIME", "duration", "long", range=(0, MAX_SURVIVE_S),
         label="Outage limit", help="How long a task may go on while its host reaches no master.",
-        unset="a quarter of the time it has run")] = -1.0
+        unset="a quarter of the time it has run", seen_by="everybody", compared="never")] = -1.0
     checkpoint: Annotated[str, Option("--checkpoint DIR[=job:N]", "text", "long", label="Saves in",
         not_in=("notebook",), help="A directory that follows the task: every attempt finds its newest version. "
-        "A shell line then runs under -e -o pipefail. ckpt=job:42 goes on from that job's.")] = ""
+        "A shell line then runs under -e -o pipefail. ckpt=job:42 goes on from that job's.", seen_by="readers")] = ""
     checkpoint_exit_code: Annotated[int, Option("--checkpoint-exit-code CODE", "whole", "long", range=EXIT_CODES,
         label="Saves on code", not_in=("notebook",),
-        help="If a task exits with this code, make a version of its checkpoint and run it again.")] = 0
+        help="If a task exits with this code, make a version of its checkpoint and run it again.",
+        seen_by="everybody", compared="never")] = 0
     checkpoint_every_s: Annotated[float, Option("--checkpoint-every TIME", "duration", "long", range=_ANY_TIME,
         label="Saves every", not_in=("notebook",),
-        help="Make a version of the checkpoint this often, as soon as its files have stopped changing.")] = 0.0
+        help="Make a version of the checkpoint this often, as soon as its files have stopped changing.",
+        seen_by="everybody", compared="never")] = 0.0
     warn_signal: Annotated[str, Option("--signal NAME[@TIME]", "text", "long", keyword="signal",
         label="Warning signal", not_in=("notebook",), help="Warn a task with this signal before it is evicted or "
-        "reaches its time limit. USR1@120 warns 120 seconds before (default: 60).")] = ""
-    warn_before_s: Annotated[float, Option(range=(0, _DAY_S))] = 0.0  #: 0 = a minute
+        "reaches its time limit. USR1@120 warns 120 seconds before (default: 60).",
+        seen_by="everybody", compared="never")] = ""
+    #: 0 = a minute
+    warn_before_s: Annotated[float, Option(range=(0, _DAY_S), seen_by="everybody", compared="never")] = 0.0
     resume_on_timeout: Annotated[int, Option("--resume-on-timeout N", "whole", "long", range=_ATTEMPTS,
         label="Resumptions", not_in=("notebook",),
-        help="Queue a task again at its time limit, up to N times. It goes on from its checkpoint.")] = 0
+        help="Queue a task again at its time limit, up to N times. It goes on from its checkpoint.",
+        seen_by="everybody", compared="never")] = 0
     #: a task that is killed for memory runs again with twice as much, up to this
-    memory_max_bytes: Annotated[int, Option(range=_ANY_SIZE, changeable=True)] = 0
+    memory_max_bytes: Annotated[int, Option(range=_ANY_SIZE, changeable=True,
+        seen_by="everybody", compared="never")] = 0
     #: the tasks whose results its tasks get as arguments
-    sources: Annotated[tuple[SourceGroup, ...], Option(scheduled=False)] = ()
+    sources: Annotated[tuple[SourceGroup, ...], Option(scheduled=False,
+        seen_by="everybody", compared="by_contents")] = ()
     #: False: large results stay on their hosts, and are computed again if they are lost
-    durable: Annotated[bool, Option(kind="switch", label="Durable")] = True
+    durable: Annotated[bool, Option(kind="switch", label="Durable", seen_by="everybody")] = True
     #: of an array with gaps: the DEPALMA_TASK_INDEX of each task, while the tasks themselves are numbered from 0
-    indices: Annotated[tuple[int, ...], Option()] = ()
+    indices: Annotated[tuple[int, ...], Option(seen_by="everybody", compared="by_contents")] = ()
     #: makes gangs of so many, with each member on another host; `count` counts all members
     hosts: Annotated[int, Option("--hosts N", "whole", "where", not_in=("map", "notebook"),
         nested=False, help="Run it on N hosts at once, with one task on each. They get each other's addresses, also "
-        "for torchrun.")] = 0
+        "for torchrun.", seen_by="everybody")] = 0
     #: None = the packages of the agent, and the code log. A nested job without these options gets its parent's project.
     project: Annotated[Project | None,
         Option("--project DIR", "text", "common", nested=False, help="Run in a snapshot of this "
-            "directory, with its Python and packages. With `installed`, use the packages that you have installed."),
+            "directory, with its Python and packages. With `installed`, use the packages that you have installed.",
+            seen_by="readers", compared="by_contents"),
         Option("--with PACKAGE", "texts", "packages", keyword="packages", nested=False,
             help="Install this package too."),
         Option("--python PATH", "text", "packages", keyword="python", nested=False,
@@ -364,84 +402,106 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
             help="Ignore the project of [tool.depalma], and a script's metadata.")] = None
     data: Annotated[tuple[DataVersion, ...], Option("--data NAME[=PATH]", "texts", "files",
         help="A data set, which tasks find as the read-only directory NAME, or at PATH. hf://ORG/NAME[@REVISION] "
-        "is a model of the Hugging Face Hub, and /PATTERN after that takes only some of its files.")] = ()
+        "is a model of the Hugging Face Hub, and /PATTERN after that takes only some of its files.",
+        seen_by="readers", compared="by_contents")] = ()
     #: the command runs on a terminal: `attached` starts with its first user and ends with them, unless they detach
-    terminal: Annotated[Literal["", "attached", "detached"], Option(kind="switch")] = ""
+    terminal: Annotated[Literal["", "attached", "detached"], Option(kind="switch", seen_by="everybody")] = ""
     idle_s: Annotated[float, Option("--idle TIME", "duration", "limits", range=_ANY_TIME,
-        help="Cancel a task, after a warning, that has had no input and has used no CPU or GPU for this long.")] = 0.0
+        help="Cancel a task, after a warning, that has had no input and has used no CPU or GPU for this long.",
+        seen_by="everybody", compared="never")] = 0.0
     ports: Annotated[tuple[str, ...], Option("--port NAME", "texts", "common", help="Give each task "
-        "a free port, as {port} in its command and in $DEPALMA_PORT_NAME. Reach it with `forward`.")] = ()
+        "a free port, as {port} in its command and in $DEPALMA_PORT_NAME. Reach it with `forward`.",
+        seen_by="everybody")] = ()
     gpu_memory_bytes: Annotated[int, Option("--gpu-memory SIZE", "size", "gpus", range=_ANY_SIZE,
         label="GPU memory", form="Any", changeable=True, nested=False,
-        help="Take this much of a shared GPU, such as 20G. With --gpus: whole GPUs of at least this size.")] = 0
+        help="Take this much of a shared GPU, such as 20G. With --gpus: whole GPUs of at least this size.",
+        seen_by="everybody", compared="never")] = 0
     gpu_model: Annotated[str, Option("--gpu-model MODEL", "text", "gpus", label="GPU model",
-        form="Any", changeable=True, nested=False, help="Use only GPUs of this model, such as a100 or a100,h100.")] = ""
+        form="Any", changeable=True, nested=False, help="Use only GPUs of this model, such as a100 or a100,h100.",
+        seen_by="everybody", compared="never")] = ""
     idle_gpu_s: Annotated[float, Option("--idle-gpu TIME", "duration", "gpus", range=(0, 365 * _DAY_S),
-        nested=False, help="Warn and end a task that leaves its GPUs unused for this long.")] = 0.0
+        nested=False, help="Warn and end a task that leaves its GPUs unused for this long.",
+        seen_by="everybody", compared="never")] = 0.0
     #: None = the host's own files. A nested job gets its parent's image together with its project.
     image: Annotated[Image | None, Option("--image IMAGE", "text", "packages", label="Image",
         form="None", nested=False, help="Run in this container image: a name such as debian:12, or a file of "
-        "`docker save`. With --project, the packages are the image's.")] = None
+        "`docker save`. With --project, the packages are the image's.",
+        seen_by="readers", compared="by_contents")] = None
     share: Annotated[tuple[str, ...], Option("--share USER", "texts", "other",
         label="Shared with", form="Nobody", changeable=True, nested=False,
-        help="Let this user, or `all`, forward the ports of --port. '' means nobody.")] = ()
+        help="Let this user, or `all`, forward the ports of --port. '' means nobody.",
+        seen_by="everybody", compared="never")] = ()
     #: None = that of the image; empty = none
     entrypoint: Annotated[str | None, Option("--entrypoint PROGRAM", "text", "packages",
         label="Entry point", form="The image's", nested=False,
-        help="Use this program instead of the image's entry point and command. '' means none.")] = None
+        help="Use this program instead of the image's entry point and command. '' means none.",
+        seen_by="readers")] = None
     keep: Annotated[bool, Option("--keep", "switch", "files", label="Kept",
         changeable=True, copied=False, scheduled=False, nested=False,
-        help="Keep the job for good, with its checkpoint, code and --output files, or else all its files.")] = False
+        help="Keep the job for good, with its checkpoint, code and --output files, or else all its files.",
+        seen_by="everybody", compared="never")] = False
     mail_type: Annotated[tuple[str, ...], Option("--mail-type WHEN[,…]", "text", label="Mail at",
         form="Such as end,fail",
-        help="Send mail at these events, as in Slurm: begin, end, fail, requeue, time_limit or all.")] = ()
+        help="Send mail at these events, as in Slurm: begin, end, fail, requeue, time_limit or all.",
+        seen_by="nobody", compared="never")] = ()
     mail_user: Annotated[tuple[str, ...], Option("--mail-user ADDRESS[,…]", "text", label="Mail to",
-        form="The job's user", help="Who gets the mail.", unset="the job's user")] = ()
+        form="The job's user", help="Who gets the mail.", unset="the job's user",
+        seen_by="nobody", compared="never")] = ()
     #: None = no task has submitted the job
-    parent: Annotated[Parent | None, Option(copied=False)] = None
-    log_levels: dict[str, int] | None = None  #: of the caller's loggers, by their names; they hold in its functions
+    parent: Annotated[Parent | None, Option(copied=False, seen_by="nobody", compared="never")] = None
+    #: of the caller's loggers, by their names; they hold in its functions
+    log_levels: Annotated[dict[str, int] | None, Option(seen_by="nobody", compared="never")] = None
     #: its workers load something, so they get a holding time, and keep their GPUs after the job. Only jobs with the
     #: same name share them: the Python client gives that of the object with `setup`.
-    keep_state: bool | str = False
+    keep_state: Annotated[bool | str, Option(seen_by="nobody", compared="never")] = False
     #: a name that only one executor or one copy of a job knows; its workers end with it
-    private_workers: str = ""
+    private_workers: Annotated[str, Option(seen_by="nobody", compared="never")] = ""
     #: the caller's directory; tasks that are to run there fail on a host that does not share it
-    submit_directory: SubmitDirectory | None = None
-    host_cwd: HostCwd | None = None
-    outside_image: OutsideImage | None = None
-    slurm_script: SlurmScript | None = None  #: None = the job runs no script of Slurm
+    submit_directory: Annotated[SubmitDirectory | None, Option(seen_by="nobody", compared="never")] = None
+    host_cwd: Annotated[HostCwd | None, Option(seen_by="nobody")] = None
+    outside_image: Annotated[OutsideImage | None, Option(seen_by="nobody")] = None
+    #: None = the job runs no script of Slurm
+    slurm_script: Annotated[SlurmScript | None, Option(seen_by="nobody")] = None
     # With `argv`, these four are the command as it was typed. typed_commands.py makes what runs of them.
-    line: str = ""  #: a line for a shell, in place of `argv`
+    line: Annotated[str, Option(seen_by="readers")] = ""  #: a line for a shell, in place of `argv`
     #: empty = Bash, or `sh` where there is none; `strict` = the same under `-e -o pipefail`. Beside `argv`, the shell
     #: finds exported functions.
-    shell: Literal["", "/bin/sh", "bash", "strict"] = ""
+    shell: Annotated[Literal["", "/bin/sh", "bash", "strict"], Option(seen_by="readers")] = ""
     #: what the command's first word names; True = a script that a client up to 0.7 has put among the `inputs`
-    script: Script | bool = False
-    columns: Columns | None = None  #: None = a task's argument is one value, and only `{}` stands for it
-    attachments: Attached | None = None  #: what `function_pickle` refers to; None = not stated
-    unset_env: tuple[str, ...] = ()  #: variables that functions do not inherit from their host
+    script: Annotated[Script | bool, Option(seen_by="readers")] = False
+    #: None = a task's argument is one value, and only `{}` stands for it
+    columns: Annotated[Columns | None, Option(seen_by="readers")] = None
+    #: what `function_pickle` refers to; None = not stated
+    attachments: Annotated[Attached | None, Option(seen_by="nobody", compared="by_contents")] = None
+    #: variables that functions do not inherit from their host
+    unset_env: Annotated[tuple[str, ...], Option(seen_by="nobody")] = ()
     #: a name that only one client knows; its jobs without `private_workers` share workers
-    client: str = ""
+    client: Annotated[str, Option(seen_by="nobody", compared="never")] = ""
     #: modules that a worker imports before its first call, and so before it forks an isolated one
-    preload: Annotated[tuple[str, ...], Option(kind="texts", label="Preloaded")] = ()
-    calls_per_worker: int = 0  #: an executor's `max_tasks_per_child`; 0 = any number
-    unreadable_stdin: bool = False  #: without `stdin`, a task that reads its standard input fails
-    is_array: bool = False  #: of the index 0 alone, which no other field tells from a job of one task
+    preload: Annotated[tuple[str, ...], Option(kind="texts", label="Preloaded", seen_by="readers")] = ()
+    #: an executor's `max_tasks_per_child`; 0 = any number
+    calls_per_worker: Annotated[int, Option(seen_by="nobody", compared="never")] = 0
+    #: without `stdin`, a task that reads its standard input fails
+    unreadable_stdin: Annotated[bool, Option(seen_by="nobody")] = False
+    #: of the index 0 alone, which no other field tells from a job of one task
+    is_array: Annotated[bool, Option(seen_by="everybody", compared="by_contents")] = False
     readers: Annotated[tuple[str, ...], Option("--readers USER[,…]", "texts", "other", label="Readers",
         form="Nobody", changeable=True, copied=False, nested=False,
-        help="Let these users, or `all`, read the job's command, output, results and files. '' means nobody.")] = ()
+        help="Let these users, or `all`, read the job's command, output, results and files. '' means nobody.",
+        seen_by="everybody", compared="never")] = ()
     prune: Annotated[str, Option("--prune [-]NAME", "text", "long", label="Pruned by", not_in=_ATTENDED, nested=False,
         help="Stop the tasks whose reported value NAME falls behind that of the others. The lowest is the best; "
-        "with a minus, as in -accuracy, the highest.")] = ""
+        "with a minus, as in -accuracy, the highest.", seen_by="readers", compared="never")] = ""
     each_file: Annotated[EachFile | None, Option("--each-file SOURCE/GLOB", "text", "files", label="For each of",
         not_in=_ATTENDED, scheduled=False, nested=False, help="Run a task for each file that matches in the results "
-        "of a job or in a data set: job:42/shards/*.txt, data:corpus/**/*.txt. It gets only that file, at {}.")] = None
+        "of a job or in a data set: job:42/shards/*.txt, data:corpus/**/*.txt. It gets only that file, at {}.",
+        seen_by="readers", compared="by_contents")] = None
     reuse: Annotated[bool, Option("--reuse", "switch", "files", label="Reuses results", not_in=("notebook",),
         nested=False, help="Do not run a task whose command, code and inputs equal those of an earlier one with "
-        "this option: take its result. Tasks can then read only what they are given.")] = False
+        "this option: take its result. Tasks can then read only what they are given.", seen_by="everybody")] = False
     reads: Annotated[tuple[str, ...], Option("--reads PATH", "texts", "files", label="Reads", not_in=("notebook",),
         nested=False, help="Let tasks with --reuse read this file or directory of a shared disk. It counts by its "
-        "names, sizes and times. With {}, each task of a map has its own.")] = ()
+        "names, sizes and times. With {}, each task of a map has its own.", seen_by="readers")] = ()
     # fmt: on
 
     def __post_init__(self) -> None:

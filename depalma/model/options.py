@@ -14,7 +14,10 @@ GROUPS = {
 
 
 class Option(NamedTuple):
-    """One row of the table of options. A row without a `kind` only describes a field that other options fill."""
+    """One row of the table of options. A row without a `kind` only describes a field that users do not set directly.
+
+    If several options fill one field, the first of them has its `seen_by` and `compared`.
+    """
 
     usage: str = ""  #: the flags and the name of their value, as in `-j --max-running N`; empty = only in Python
     kind: Kind | None = None
@@ -28,11 +31,18 @@ class Option(NamedTuple):
     form: str | None = None  #: the placeholder of its input in the forms of the web UI; None = they do not offer it
     not_in: tuple[str, ...] = ()  #: the commands that submit jobs but lack this option
     changeable: bool = False  #: `set` and `retry` take it
+    #: Agents act on a change of it, so those that run the job are sent it again. A change of resources always counts.
+    concerns_agents: bool = False
     copied: bool = True  #: `submit --like` takes it over from the earlier job
     scheduled: bool = True  #: a schedule may have it
     #: The jobs of an inner `joblib.Parallel` get it too. It is False for an option that names files of the caller or
     #: of the outer task, or something that the outer task holds while it waits for the inner ones.
     nested: bool = True
+    #: Who may see it (`Audience` in api/visibility.py). Until that is stated, nobody does, and a test fails.
+    seen_by: Literal["everybody", "readers", "owner", "nobody"] | None = None
+    #: How `--reuse` compares it. `never` is for what says who runs a task, when, where and with what resources, and not
+    #: what it computes. `by_contents` counts what it brings to each task, which leader/reuse/given.py finds out.
+    compared: Literal["by_value", "by_contents", "never"] = "by_value"
     field: str = ""  #: filled in by `options_of`, as is `default`
     default: Any = None
 

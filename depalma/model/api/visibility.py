@@ -1,7 +1,8 @@
 """Who may see each field of a job, and of the views that are made from jobs. [pure]
 
-A field that is not named here is shown to nobody. A field of a nested struct is seen only by those who also see the
-field that holds the struct. `api/redaction.py` applies this table to every response.
+A field that is not named here is shown to nobody; those of `JobSpec` state their audience in their `Option`. A field of
+a nested struct is seen only by those who also see the field that holds the struct. `api/redaction.py` applies this
+table to every response.
 """
 
 from __future__ import annotations
@@ -40,6 +41,7 @@ from depalma.model.data.job_paths import (
 from depalma.model.data.storage import HostedBlob, Lifetime, StoredItem
 from depalma.model.data.working_directory import LeftoverFiles
 from depalma.model.jobs import (
+    OPTIONS,
     Alternative,
     Columns,
     DataVersion,
@@ -78,23 +80,8 @@ def _seen_by(*, everybody: str = "", readers: str = "", owner: str = "", nobody:
 VARIABLES = frozenset({(JobSpec, "env"), (PlatformImage, "env")})
 
 AUDIENCES: dict[type, dict[str, Audience]] = {
-    # The specification of a job
-    JobSpec: _seen_by(
-        everybody="kind name user priority tags group on_host count first_index open cpus memory_bytes max_running "
-        "is_array "
-        "retries timeout_s grace_s restartable hold code_index python cpu_time_s max_processes max_files "
-        "max_output_bytes scratch_bytes isolate labels prefer gpus resources pack limits preempt backoff_s "
-        "retry_exit_codes timeout_retries lost_retries start_within_s start_at after gang task_start_within_s "
-        "alternatives survive_s checkpoint_exit_code checkpoint_every_s warn_signal warn_before_s resume_on_timeout "
-        "memory_max_bytes sources durable indices hosts terminal idle_s ports gpu_memory_bytes gpu_model idle_gpu_s "
-        "keep share readers reuse",
-        readers="argv line shell script columns function cwd stdout stderr outputs checkpoint project data image "
-        "entrypoint preload each_file prune reads",
-        owner="env function_pickle arguments inputs stdin",
-        # Views show the paths of a submission to readers, in fields of their own.
-        nobody="mail_type mail_user parent log_levels keep_state private_workers submit_directory host_cwd "
-        "client calls_per_worker attachments outside_image slurm_script unset_env unreadable_stdin",
-    ),
+    # The specification of a job. Views show the paths of a submission to readers, in fields of their own.
+    JobSpec: {option.field: Audience[option.seen_by.upper()] for option in OPTIONS.values() if option.seen_by},
     Columns: _seen_by(readers="count names in_rows literal_braces"),
     # Views name the data set to readers, in a text of their own.
     EachFile: _seen_by(readers="paths pattern", owner="tree", nobody="data packed_from"),

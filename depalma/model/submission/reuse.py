@@ -1,4 +1,4 @@
-"""Which fields of a job decide whether its tasks are equal to earlier ones (docs/adr/0078). [pure]"""
+"""Which jobs can take the results of earlier tasks, and what that changes for them (docs/adr/0078). [pure]"""
 
 from __future__ import annotations
 
@@ -9,23 +9,6 @@ from depalma.model.jobs import JobSpec
 
 #: A task is identified by a hash of this size, its *key*.
 KEY_BYTES = 16
-#: These say who runs a task, when, where and with what resources, and not what it computes. Any other field counts, so
-#: a new one is safe until somebody adds it here.
-NOT_COMPARED = frozenset((
-    "name", "priority", "tags", "group", "on_host", "open", "cpus", "memory_bytes", "max_running", "retries",
-    "timeout_s", "grace_s", "restartable", "hold", "cpu_time_s", "max_processes", "max_files", "max_output_bytes",
-    "scratch_bytes", "labels", "prefer", "gpus", "resources", "pack", "limits", "preempt", "backoff_s",
-    "retry_exit_codes", "timeout_retries", "lost_retries", "start_within_s", "start_at", "task_start_within_s",
-    "alternatives", "survive_s", "checkpoint_exit_code", "checkpoint_every_s", "warn_signal", "warn_before_s",
-    "resume_on_timeout", "memory_max_bytes", "idle_s", "gpu_memory_bytes", "gpu_model", "idle_gpu_s", "share", "keep",
-    "mail_type", "mail_user", "parent", "log_levels", "keep_state", "private_workers", "submit_directory", "client",
-    "calls_per_worker", "readers", "prune",
-))  # fmt: skip
-#: These count by what they bring to each task, which leader/reuse/given.py finds out.
-COMPARED_BY_CONTENTS = frozenset((
-    "env", "code_index", "inputs", "data", "project", "image", "attachments", "after", "sources", "arguments",
-    "count", "first_index", "indices", "is_array", "each_file",
-))  # fmt: skip
 #: Each failure of a task's own program comes with this, since nobody can tell whether the seal was the cause.
 SEALED = (
     "it was sealed by --reuse, and so could read only what it was given, and write only to its scratch directory, "

@@ -20,7 +20,7 @@ from depalma.model.data.checkpoints import UnusedCheckpoint
 from depalma.model.software.images import Image, ImageAnswer, PlatformImage
 from depalma.model.submission.job_changes import JobChanges
 
-ADVICE = "say in depalma/model/api/visibility.py who may see each field"
+ADVICE = "say who may see each field: in depalma/model/api/visibility.py, or by `seen_by` in its Option"
 
 
 def reachable(annotations: Iterable[Any]) -> set[type[Struct]]:

@@ -27,6 +27,10 @@ def test_python_has_a_typed_keyword_for_each_option() -> None:
     assert {name for name, option in GIVEN_BY_USERS.items() if option.changeable} == set(ChangeOptions.__annotations__)
 
 
+def test_no_row_hides_another_by_its_keyword() -> None:
+    assert {option.field for option in OPTIONS.values()} == set(FIELDS)
+
+
 def test_each_row_is_complete() -> None:
     for option in OPTIONS.values():
         assert option.group in GROUPS

@@ -8,8 +8,7 @@ from depalma.master.leader.reuse.index import KeyIndex
 from depalma.master.state import commands as c
 from depalma.master.state.snapshot.new_cluster import blobs_of
 from depalma.master.state.steps import at_once
-from depalma.model import Dependency, JobSpec, Payload
-from depalma.model.submission.reuse import COMPARED_BY_CONTENTS, NOT_COMPARED
+from depalma.model import Dependency, Payload
 from tests.unit.state.conftest import stopping
 from tests.unit.state.reuse_makers import comparison
 
@@ -113,7 +112,3 @@ def test_a_reused_trial_sets_the_mark_for_those_that_run(bench):
     bench.ok(c.ReachRungs("h1", ((ref, ((0, 0.5),)),), bench.tick()))
 
     assert stopping(second, "pruned") == [1]
-
-
-def test_the_fields_that_are_not_compared_as_they_are_exist():
-    assert set(JobSpec.__struct_fields__) > NOT_COMPARED | COMPARED_BY_CONTENTS

@@ -30,17 +30,16 @@ from depalma.model.data.module_origins import ORIGINS, Origins
 from depalma.model.jobs import OPTIONS, checkpoint_dependency, script_of
 from depalma.model.protocols.agents import JobOutput
 from depalma.model.submission.reads import NO_STAMP, ReadPath, read_paths, split_stamps, stamps_bytes
-from depalma.model.submission.reuse import COMPARED_BY_CONTENTS, KEY_BYTES, NOT_COMPARED, hides_position
+from depalma.model.submission.reuse import KEY_BYTES, hides_position
 from depalma.model.submission.slurm_arrays import ARRAY_TAG
 from depalma.model.submission.slurm_scripts import job_variables
 from depalma.model.submission.typed_commands import template_of
 
-#: The fields that count as they are, with the part that each belongs to.
 _FLAGS = {option.field: option.flags[0] for option in OPTIONS.values() if option.flags}
+_NOT_BY_VALUE = {option.field for option in OPTIONS.values() if option.compared != "by_value"}
+#: The fields that count as they are, with the part that each belongs to.
 _PART_OF_FIELD = {
-    field: f"the option {_FLAGS.get(field, field)}"
-    for field in JobSpec.__struct_fields__
-    if field not in NOT_COMPARED | COMPARED_BY_CONTENTS
+    field: f"the option {_FLAGS.get(field, field)}" for field in JobSpec.__struct_fields__ if field not in _NOT_BY_VALUE
 }
 _PART_OF_FIELD |= dict.fromkeys(("kind", "argv", "line", "shell", "script", "columns"), "the command")
 _PART_OF_FIELD |= dict.fromkeys(("function", "function_pickle", "python"), "the function")

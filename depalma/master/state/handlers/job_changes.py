@@ -18,10 +18,12 @@ from depalma.master.state.queue.gangs import failed_members, members
 from depalma.master.state.steps import Steps, batches
 from depalma.master.state.task_states import CANCELLED, FAILED, FAILURES, FINAL_CODES, QUEUED, SUCCEEDED
 from depalma.model import JobSpec
+from depalma.model.jobs import OPTIONS
 from depalma.model.submission.job_changes import MAX_EARLIER_REQUESTS, changed_spec, requests_of
 from depalma.upgrades.old_agents import release_needed_to_change
 
 _IS_UNSUCCESSFUL = bytes(code != SUCCEEDED for code in range(256))
+_FIELDS_FOR_AGENTS = [option.field for option in OPTIONS.values() if option.concerns_agents]
 
 
 def change_problem(state: ClusterState, job: Job, changes: dict[str, Any], at: float) -> LogCommandRejected | None:
@@ -85,7 +87,8 @@ def _was_on_hosts(job: Job) -> bool:
 
 def _concerns_agents(state: ClusterState, job: Job, spec: JobSpec) -> bool:
     """Returns whether the new spec outdates the copy of the job that agents may have, and so needs a new revision."""
-    differs = spec.timeout_s != job.spec.timeout_s or requests_of(spec) != requests_of(job.spec)
+    differs = any(getattr(spec, field) != getattr(job.spec, field) for field in _FIELDS_FOR_AGENTS)
+    differs |= requests_of(spec) != requests_of(job.spec)
     if not (job.is_final or spec.outputs or state.replays_before(8)):  # Old rule: agents do not act on `keep`.
         differs |= spec.keep != job.spec.keep
     # Running tasks may exceed a lowered limit, which the invariants allow only in a job with a revision.
