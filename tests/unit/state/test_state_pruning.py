@@ -5,11 +5,16 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from msgspec import msgpack
+from msgspec.structs import replace
 
 from depalma.master.jobarchive import record
 from depalma.master.leader.job_outputs import files_of
 from depalma.master.state import commands as c
 from depalma.master.state.jobs import Job
+from depalma.master.state.resumption import Resumption
+from depalma.master.state.snapshot import codec
+from depalma.master.state.snapshot.pieces import AnyPiece, JobsPiece, StatePiece
 from depalma.master.state.steps import at_once
 from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.output.ranking import standing
@@ -98,3 +103,19 @@ def test_what_could_never_be_pruned_is_refused(bench: Any, spec: dict[str, Any])
 def test_a_member_of_a_gang_cannot_be_pruned(bench: Any) -> None:
     job = bench.submit(2, gang=2)
     assert "gangs" in bench.refused(c.PruneTasks("", ((job.id, 0),), bench.tick())).message
+
+
+def test_the_reasons_to_stop_in_a_snapshot_of_format_3_become_orders(bench: Any) -> None:
+    job = running(bench, 3)
+    first, *rest = bench.machine.snapshot()
+    pieces = [msgpack.decode(data, type=AnyPiece) for data in rest]
+    (old,) = (record for piece in pieces if isinstance(piece, JobsPiece) for record in piece.jobs)
+    old.cancelling = [(0, "cancelled by ann")]
+    old.resumption = Resumption(requeuing={0: "queued again by ann"}, pruning={0: "pruned by ann", 1: "pruned by ann"})
+    state, _ = codec.decode(map(msgpack.encode, [replace(msgpack.decode(first, type=StatePiece), format=3), *pieces]))
+
+    bench.ok(c.PruneTasks("", ((job.id, 0), (job.id, 1)), bench.tick(), "ann"))
+    bench.ok(c.RequeueTasks("", job.id, (0,), bench.tick(), "ann"))
+    bench.ok(c.CancelTasks("", ((job.id, 0),), bench.tick(), "ann"))
+    assert [len(attempt.stop_orders) for attempt in job.running.values()] == [3, 1, 0]
+    assert (state.jobs[job.id].running, state.jobs[job.id].resumption) == (job.running, Resumption())
