@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import filterfalse
 
 from depalma.master.state.cancelled_tasks import CancelledTasks
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import Applied, CancelTasks, LogCommandRejected, PruneTasks, RequeueTasks
 from depalma.master.state.commands.base import no_such_job
+from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field, text_problem
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.gangs import gang_of, members
 from depalma.master.state.steps import Steps
+from depalma.master.state.stop_orders import order_to_stop
 from depalma.master.state.task_states import FINAL_CODES
+from depalma.model.attempts.stop_order import StopOrder
 
 
+@handler
 def cancel_tasks(state: ClusterState, command: CancelTasks) -> Steps[Applied | LogCommandRejected]:
     """Cancels the named tasks that wait, and marks the running ones to be killed. One unknown task refuses all."""
     if known := state.dedup.find("cancel_tasks", command.request):
@@ -45,7 +50,8 @@ def _cancel(state: ClusterState, job: Job, indices: list[int], command: CancelTa
         _end_gangs(job, indices, reason) if job.request.gang else sorted({index - job.first for index in indices})
     )
     cancelled = CancelledTasks(state, job, command.at, reason)
-    yield from job.cancel_tasks(positions, reason, cancelled.cancel)
+    on_hosts = yield from job.cancel_tasks(positions, reason, cancelled.cancel)
+    order_to_stop(state, job, filterfalse(job.is_cancelled, on_hosts), StopOrder("cancelled", reason))
     cancelled.add_events()
     if job.waits and not (job.queued or job.open):  # nothing is left that could wait
         yield from state.cancel_in_steps(job, command.at, command.by)
@@ -76,6 +82,7 @@ def tasks_problem(state: ClusterState, command: CancelTasks | PruneTasks) -> Log
     return None if len(command.by) <= 200 else bad_field("by", command.by, "at most 200 characters")
 
 
+@handler
 def requeue_tasks(state: ClusterState, command: RequeueTasks) -> Applied | LogCommandRejected:
     """Marks running tasks for requeuing. The leader ends their attempts, and `finishing.py` queues them again."""
     if known := state.dedup.find("requeue_tasks", command.request):
@@ -89,10 +96,7 @@ def requeue_tasks(state: ClusterState, command: RequeueTasks) -> Applied | LogCo
         return LogCommandRejected("not_restartable", f"job {job.id} is not restartable, so its tasks cannot run again")
     indices = job.running if command.indices is None else command.indices
     reason = f"queued again by {command.by}" if command.by else "queued again on request"
-    marked = {index: reason for index in indices if index in job.running and not job.is_cancelled(index)}
-    if marked:
-        resumption = job.ensure_resumption()
-        resumption.requeuing = resumption.requeuing | marked
-        state.changes.jobs.add(job.id)
+    marked = sorted({index for index in indices if index in job.running and not job.is_cancelled(index)})
+    order_to_stop(state, job, marked, StopOrder("moved", reason))
     state.dedup.keep("requeue_tasks", command.request, len(marked), command.at)
     return Applied(len(marked), state.version)
