@@ -6,15 +6,21 @@ import csv
 import io
 import json
 import os
+import shutil
 import ssl
 import subprocess
 import sys
+import time
 import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from depalma import Client, LocalCluster, Rejected
+from depalma.master.audit.files import AuditFiles
+from depalma.master.state.audit import AuditEntry
 from depalma.model.api.accounting import grouped
 
 WaitUntil = Callable[..., Any]
@@ -119,6 +125,54 @@ def test_forgotten_jobs_are_found_whoever_leads_and_whatever_becomes_of_a_file(
         assert "Archived" in ctl(cluster, "show", str(bad.id))
         assert f"job {bad.id} " in ctl(cluster, "result", str(bad.id), "--output", "x", code=1)
         assert "there is no job 999" in ctl(cluster, "show", "999", code=3)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("disk", ["kept", "empty"])
+def test_a_master_that_has_missed_rows_of_every_kind_answers_alone(
+    fresh_cluster: Callable[..., LocalCluster], wait_until: WaitUntil, disk: str
+) -> None:
+    cluster = fresh_cluster(masters=3, agents=1, settings={"history_jobs": 1, "snapshot_every_entries": 20})
+    leader = cluster.leader()
+    away, third = sorted({"m1", "m2", "m3"} - {leader})
+    with cluster.client() as client:
+        client.command(["true"]).wait(60)
+        cluster.kill(away)
+        job = client.command(["sh", "-c", "echo step=1 loss=0.5 >&3"], name="missed")
+        job.wait(60)
+        for _ in range(12):
+            client.command(["true"]).wait(60)
+        wait_until(lambda: [view.id for view in client.jobs()], lambda seen: len(seen) <= 1)
+
+    def rows(master: str) -> dict[str, Any]:
+        def get(path: str) -> Any:
+            return ask(cluster, master, f"/v1/{path}&consistency=stale")
+
+        jobs = archived(cluster, master)
+        return {
+            "jobs": jobs,
+            "curves": job.id in jobs and get(f"jobs/{job.id}/curves?tasks=0")["tasks"][0]["lines"],
+            "history": get("history/marks?kind=master.lost")["marks"],  # Only the leader records these.
+            "audit": get("audit?action=job.submit")["entries"],
+        }
+
+    # A snapshot has the latest entries of the audit log, so this one stands for those that are older.
+    cluster.kill(third)
+    AuditFiles(cluster.directory / third / "audit").add(
+        [AuditEntry(1, time.time(), "ann", True, *"ab", "job.submit", "0", "")]
+    )
+    cluster.restart(third)
+    wait_until(lambda: rows(leader), lambda seen: all(seen.values()), timeout_s=60)
+    expected = rows(leader) | {"audit": wait_until(lambda: rows(third)["audit"], lambda seen: len(seen) == 15)}
+    if disk == "empty":
+        shutil.rmtree(cluster.directory / away)
+        away = cluster.replace_master(away)
+    else:
+        cluster.restart(away)
+    wait_until(lambda: rows(away), lambda seen: seen == expected, timeout_s=60)
+    for name in (leader, third, "h1"):
+        cluster.kill(name)
+    assert rows(away) == expected
 
 
 def refused(what: Callable[[], object]) -> str:

@@ -8,25 +8,14 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 
 from depalma.master.audit.files import BLOCK_VERSIONS, AuditFiles
-from depalma.master.audit.log import FILES_PATH, AuditArchive, AuditQuery
+from depalma.master.audit.log import AuditArchive, AuditQuery
 from depalma.master.state.audit import AuditEntry
+from tests.support.other_masters import OtherMasters
 
 NOW = time.time()
-
-
-class Masters(dict[str, AuditArchive]):
-    """The other masters, without HTTP between them."""
-
-    def peers(self) -> list[str]:
-        return list(self)
-
-    async def ask_peer(self, peer: str, path: str, body: bytes) -> bytes:
-        asked = self[peer].names() if path == FILES_PATH else self[peer].block(int(path.rpartition("/")[2]))
-        return msgspec.msgpack.encode(await asked)
 
 
 @pytest.fixture(autouse=True)
@@ -36,13 +25,13 @@ def small_disks(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 async def other(tmp_path: Path) -> AsyncIterator[AuditArchive]:
-    yield (made := AuditArchive(tmp_path / "other", Masters()))
+    yield (made := AuditArchive(tmp_path / "other", OtherMasters({})))
     await made.close()
 
 
 @pytest.fixture
 async def own(tmp_path: Path, other: AuditArchive) -> AsyncIterator[AuditArchive]:
-    yield (made := AuditArchive(tmp_path / "own", Masters(m2=other)))
+    yield (made := AuditArchive(tmp_path / "own", OtherMasters({"m2": other})))
     await made.close()
 
 

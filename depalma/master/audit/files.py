@@ -12,7 +12,8 @@ import os
 import re
 import shutil
 import zlib
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Iterable, Sequence
 from operator import attrgetter
 from pathlib import Path
 from typing import NamedTuple
@@ -21,11 +22,14 @@ import msgspec
 
 from depalma.common.files.durable import sync_to_disk
 from depalma.master.jobarchive.files import BALLAST_BYTES
+from depalma.master.jobarchive.replication import Checksums
 from depalma.master.state.audit import AuditEntry
 
 log = logging.getLogger(__name__)
 
 BLOCK_VERSIONS = 4096
+#: For replication.py a block is a piece, and so many form a section.
+_SECTION_BLOCKS = 256
 _NAME = re.compile(r"(\d+)-(\d+)-(\d+)-(\d+)(\.damaged)?")
 _decode = msgspec.msgpack.Decoder(list[AuditEntry]).decode
 
@@ -92,10 +96,27 @@ class AuditFiles:
         for block, new in blocks.items():
             self._write(block, merged(self.read(block), new))
 
-    def mend(self, block: int, entries: list[AuditEntry]) -> None:
-        """Merges another master's entries of a block into this master's, and deletes the block's damaged files."""
-        self.add(entries)
-        self._drop_damaged([file for file in self.damaged if file.block == block and entries])
+    def section_checksums(self) -> Checksums:
+        """Returns the checksum of each section of blocks."""
+        sums: Counter[int] = Counter()
+        for file in self.names():
+            sums[file.block // _SECTION_BLOCKS] += file.checksum
+        return dict(sums)
+
+    def piece_checksums(self, section: int) -> Checksums:
+        """Returns the checksum of each block of a section."""
+        blocks = (block for block, files in self._blocks.items() if files and block // _SECTION_BLOCKS == section)
+        return {block: sum(file.checksum for file in self._blocks[block]) for block in blocks}
+
+    def piece(self, number: int) -> bytes:
+        """Returns the entries of a block, for another master."""
+        return msgspec.msgpack.encode(self.read(number))
+
+    def merge(self, pieces: Sequence[bytes]) -> None:
+        """Adds another master's entries, and deletes the damaged files of their blocks."""
+        for entries in filter(None, map(_decode, pieces)):
+            self.add(entries)
+            self._drop_damaged([file for file in self.damaged if file.block == entries[0].index // BLOCK_VERSIONS])
 
     def drop_before(self, at: float) -> None:
         """Removes the files whose entries are all older than `at`."""

@@ -10,32 +10,28 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import msgspec
 from msgspec import Struct
 
-from depalma.common.back_off import pauses
 from depalma.common.event_loop import sleep_aligned
 from depalma.master.audit.files import BLOCK_VERSIONS, AuditFiles, BlockFile, merged
 from depalma.master.jobarchive.peers import Peers
+from depalma.master.jobarchive.replication import ReplicatedStore
 from depalma.master.state.audit import KEEP_ENTRIES, AuditEntry
 from depalma.master.state.printable_text import moment
 from depalma.model.api.users import AuditPage, AuditView
 
 log = logging.getLogger(__name__)
 
-FILES_PATH = "/internal/audit/files"
-BLOCK_PATH = "/internal/audit/block"
 KEEP_S = 366 * 86_400.0
 #: Entries are written after this time, or when so many wait: far fewer than a snapshot holds.
 _WRITE_S, _WRITE_ENTRIES = 30.0, KEEP_ENTRIES // 5
 #: Most entries that wait in memory while the files cannot be written.
 _MAX_UNWRITTEN = 200_000
-#: Files are compared with the other masters' this often. While one does not answer, retries back off up to this.
-_COMPARE_S = 3600.0
 #: One page of a search reads no more files than this, however little it finds.
 _BLOCKS_A_PAGE = 32
 
@@ -68,19 +64,40 @@ class AuditQuery(Struct, frozen=True, kw_only=True):
         )
 
 
-class AuditArchive:
-    """The audit log in a directory of a master. Use it on the event loop; the files have a thread of their own."""
+class _FileThread:
+    """Runs work on the files in a thread of their own, and opens the directory at the first use. Errors: OSError."""
 
-    def __init__(self, directory: Path, peers: Peers) -> None:
-        self._directory = directory
-        self._peers = peers
+    def __init__(self, path: Path) -> None:
+        self.path = path
         self._thread = ThreadPoolExecutor(1, "audit")
         self._files: AuditFiles | None = None
+
+    async def run[T](self, work: Callable[[AuditFiles], T]) -> T:
+        def with_files() -> T:
+            self._files = self._files or AuditFiles(self.path)
+            return work(self._files)
+
+        return await asyncio.get_running_loop().run_in_executor(self._thread, with_files)
+
+    tidy = write = run  # The files check for themselves whether the disk has room.
+
+    async def close(self) -> None:
+        await asyncio.to_thread(self._thread.shutdown)
+
+
+class AuditArchive(ReplicatedStore):
+    """The audit log in a directory of a master. Use it on the event loop's thread only."""
+
+    NAME = "audit log"
+    COMPARE_S = 3600.0  # Each master writes all entries by itself.
+
+    def __init__(self, directory: Path, peers: Peers) -> None:
+        self._files = _FileThread(directory)
+        super().__init__(self._files, peers)
         self._unwritten: list[AuditEntry] = []
         self._writing = asyncio.Lock()
         self._problem = ""
         self._dropped = 0  #: entries that were discarded while the files could not be written
-        self._compare_at = 0.0  #: when the files are next compared with the other masters'
         self._behind = False  #: a snapshot may have skipped entries, and no other master has been asked since
 
     def take(self, entries: list[AuditEntry], *, restored: bool = False) -> None:
@@ -91,26 +108,27 @@ class AuditArchive:
         """
         self._unwritten += entries
         if restored:
-            self._behind, self._compare_at = True, 0.0
+            self._behind = True
+            self.suspect()
 
     async def run(self) -> None:
         """Writes, completes and trims the audit log until it is cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._keep_writing())
-            group.create_task(self._keep_comparing())
+            group.create_task(self.replicate())
 
     async def close(self) -> None:
         """Writes the queued entries, and ends the thread that accesses the files."""
         await self.write()
-        await asyncio.to_thread(self._thread.shutdown)
+        await self._files.close()
 
     async def search(self, query: AuditQuery) -> AuditPage:
         """Returns a page of entries. Errors: OSError."""
         unwritten = self._unwritten.copy()
-        page = await self._with_files(lambda files: _search(files, unwritten, query))
+        page = await self._files.run(lambda files: _search(files, unwritten, query))
         # A note at this point means a damaged file, so the other masters are asked for it at once.
         if page.notes:
-            self._compare_at = 0.0
+            self.suspect()
         if self._problem:
             page.notes.append(self._problem)
         if self._dropped:
@@ -118,15 +136,6 @@ class AuditArchive:
         if self._behind and self._peers.peers():
             page.notes.append("this master is still comparing its record with those of the others; ask again")
         return page
-
-    async def names(self) -> list[BlockFile]:
-        """Writes the queued entries, and returns the names of all files for another master. Errors: OSError."""
-        await self.write()
-        return await self._with_files(AuditFiles.names)
-
-    async def block(self, block: int) -> list[AuditEntry]:
-        """Returns the written entries of a block, for another master. Errors: OSError."""
-        return await self._with_files(lambda files: files.read(block))
 
     async def write(self) -> None:
         """Writes the queued entries.
@@ -138,10 +147,10 @@ class AuditArchive:
             if not entries:
                 return
             try:
-                await self._with_files(lambda files: files.add(entries))
+                await self._files.run(lambda files: files.add(entries))
             except OSError as error:
                 if not self._problem:
-                    log.error("the audit log cannot be written to %s: %s", self._directory, error)
+                    log.error("the audit log cannot be written to %s: %s", self._files.path, error)
                 self._problem = f"the audit log cannot be written, and new entries wait in memory: {error}"
                 self._dropped += max(0, len(self._unwritten) - _MAX_UNWRITTEN)
                 del self._unwritten[:-_MAX_UNWRITTEN]
@@ -149,41 +158,17 @@ class AuditArchive:
                 self._problem = ""
                 del self._unwritten[: len(entries)]
 
-    async def compare(self) -> bool:
-        """Deletes expired files, and fetches entries that only other masters have.
-
-        Returns whether all of them answered.
-        """
-        oldest = time.time() - KEEP_S
+    async def _prepare(self) -> None:
+        """Writes the queued entries and deletes expired files. The peer does the same, so they do not come back."""
+        await self.write()
         try:
-            await self._with_files(lambda files: files.drop_before(oldest))
+            await self._files.run(lambda files: files.drop_before(time.time() - KEEP_S))
         except OSError as error:
             log.warning("old entries of the audit log cannot be removed: %s", error)
-        return all(await asyncio.gather(*(self._fetch_from(peer, oldest) for peer in self._peers.peers())))
 
-    async def _fetch_from(self, peer: str, oldest: float) -> bool:
-        """Fetches the blocks for which a peer has a file that is not here. Returns whether that has succeeded."""
-        listed = await self._peers.ask_peer(peer, FILES_PATH, b"")
-        if listed is None:
-            return False
-        try:
-            theirs = msgspec.msgpack.decode(listed, type=set[BlockFile]).difference(await self.names())
-            for block in sorted({file.block for file in theirs if file.last_at >= oldest}):
-                if not await self._fetch_block(peer, block):
-                    return False
-        except (OSError, msgspec.MsgspecError, UnicodeDecodeError) as error:
-            log.warning("the audit log cannot be completed from master %s: %s", peer, error)
-            return False
-        self._behind = False
-        return True
-
-    async def _fetch_block(self, peer: str, block: int) -> bool:
-        """Merges another master's entries of one block of versions into the files. Returns whether it answered."""
-        data = await self._peers.ask_peer(peer, f"{BLOCK_PATH}/{block}", b"")
-        if data is None:
-            return False
-        await self._with_files(lambda files: files.mend(block, msgspec.msgpack.decode(data, type=list[AuditEntry])))
-        return True
+    async def _after_comparing(self, failed: Collection[str]) -> None:
+        if any(peer not in failed for peer in self._peers.peers()):
+            self._behind = False
 
     async def _keep_writing(self) -> None:
         """Writes the queued entries every _WRITE_S, or sooner if many wait and the last write has not failed."""
@@ -194,28 +179,6 @@ class AuditArchive:
             if many or time.monotonic() - written_at >= _WRITE_S:
                 await self.write()
                 written_at = time.monotonic()
-
-    async def _keep_comparing(self) -> None:
-        """Compares the files with the other masters' every hour, or when asked to, with back-off after a failure."""
-        retries_s = pauses(1.0, _COMPARE_S)
-        while True:
-            await sleep_aligned(1.0)
-            if time.monotonic() < self._compare_at:
-                continue
-            self._compare_at = time.monotonic() + _COMPARE_S
-            if await self.compare():
-                retries_s = pauses(1.0, _COMPARE_S)
-            else:
-                self._compare_at = min(self._compare_at, time.monotonic() + next(retries_s))
-
-    async def _with_files[T](self, work: Callable[[AuditFiles], T]) -> T:
-        """Runs `work` in the audit log's thread, and opens the directory at the first use."""
-
-        def run() -> T:
-            self._files = self._files or AuditFiles(self._directory)
-            return work(self._files)
-
-        return await asyncio.get_running_loop().run_in_executor(self._thread, run)
 
 
 def _search(files: AuditFiles, unwritten: list[AuditEntry], query: AuditQuery) -> AuditPage:

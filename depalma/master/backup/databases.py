@@ -21,7 +21,6 @@ from depalma.master.jobarchive.database import Database, Dropped
 from depalma.master.jobarchive.record import Record
 
 _BLOCK_IDS = 2_000
-_ALL_BYTES = 1 << 62
 
 
 class DatabaseFailed(DepalmaError):
@@ -42,7 +41,7 @@ def export_archive(directory: Path, known: Container[str]) -> Iterator[tuple[str
             if (name := f"{first}-{count}-{ends}") in known:
                 yield name, None
             else:
-                yield name, _packed(database.records(first, first + _BLOCK_IDS - 1, _BLOCK_IDS, _ALL_BYTES))
+                yield name, _packed(database.records(first, first + _BLOCK_IDS - 1))
         yield "dropped", _packed(database.dropped())
 
 

@@ -4,39 +4,26 @@ much ran and waited. Each master records what it sees, and fetches from the othe
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import time
 from collections.abc import Callable, Collection, Mapping
-from functools import partial
 from pathlib import Path
 from typing import Protocol
-
-import msgspec
-from msgspec import Struct
 
 from depalma.common.event_loop import in_slices, sleep_aligned
 from depalma.master.history.database import DAY_S, HistoryDatabase, HistoryRows
 from depalma.master.history.recorder import HistoryRecorder
 from depalma.master.jobarchive.files import BALLAST_BYTES, ArchiveFile, ArchivePaused
-from depalma.master.jobarchive.peers import Peers, ask
+from depalma.master.jobarchive.peers import Peers
+from depalma.master.jobarchive.replication import ReplicatedStore
 from depalma.master.state.cluster_state import ClusterState
 
 log = logging.getLogger(__name__)
 
-ROWS_PATH = "/internal/history"
 WRITE_S = 2.0
-#: The other masters are asked for their rows this often, after each election, and sooner if one did not answer.
-FETCH_S = 600.0
-_FETCH_AGAIN_S = 30.0
-#: Rows get their time from the leader's clock, and are written a little later.
-_OVERLAP_S = 60.0
+_AFTER_ERROR_S = 30.0
 #: Masters hear from each other every second.
 _SILENT_S = 5.0
-
-
-class RowsRequest(Struct, frozen=True, forbid_unknown_fields=True):
-    since: float
 
 
 class ObservedReplica(Protocol):
@@ -51,8 +38,11 @@ class ObservedReplica(Protocol):
     def contacts(self) -> Mapping[str, float]: ...
 
 
-class ClusterHistory:
+class ClusterHistory(ReplicatedStore):
     """One master's history of the cluster, kept for `days` (at least one). Use it on the event loop's thread only."""
+
+    NAME = "history"
+    COMPARE_S = 600.0
 
     def __init__(
         self,
@@ -70,10 +60,9 @@ class ClusterHistory:
         self._keep_s = max(1.0, days) * DAY_S
         self._state = state
         self._replica = replica
-        self._peers = peers
         self._wall = wall
-        self._missed = asyncio.Event()  #: set when rows may be missing, so that the other masters are asked
         self._file = ArchiveFile(directory, HistoryDatabase, on_new=self._begin_again, reserve_bytes=reserve_bytes)
+        super().__init__(self._file, peers)
         self._recorder = HistoryRecorder(state(), HistoryRows(), wall())
         self._term: tuple[int, str, float, float] | None = None  #: number, leader, first and last seen
         self._snapshot: tuple[int, int] | None = None
@@ -105,9 +94,7 @@ class ClusterHistory:
 
         Errors: ArchivePaused.
         """
-        await self.look()
-        # Shielded, because a cancelled write would lose the rows that it has taken.
-        await asyncio.shield(self._write())
+        await self._write_all()
         return await self._file.read(work)
 
     async def run(self) -> None:
@@ -120,13 +107,13 @@ class ClusterHistory:
             # All masters record the same data, so one value that cannot be stored would otherwise stop them all.
             except Exception:
                 log.exception("the history of the cluster has a gap; nothing else is affected")
-                await asyncio.sleep(_FETCH_AGAIN_S)
+                await asyncio.sleep(_AFTER_ERROR_S)
 
     async def _record(self) -> None:
         """Samples the cluster periodically, while two subtasks write the rows and fetch those of the other masters."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._keep_writing())
-            group.create_task(self._keep_fetching())
+            group.create_task(self.replicate())
             while True:
                 await self.look()
                 await sleep_aligned()
@@ -148,25 +135,12 @@ class ClusterHistory:
             if known is None or known[0] != replica.term:
                 recorder.rows.terms += [known] if known else []
                 known = replica.term, leader, now, now
-                self._missed.set()
+                self.suspect()
             self._term = (*known[:3], max(known[3], now - replica.contacts().get(leader, 0.0)))
         self._note_silent_masters()
         if (snapshot := replica.newest_snapshot) and snapshot != self._snapshot:
             self._snapshot = snapshot
             self._mark("master.snapshot", f"saved a snapshot up to entry {snapshot[0]:,} ({snapshot[1]:,} bytes)")
-
-    async def fetch(self, peer: str) -> bool:
-        """Fetches the rows that another master has added since the last time. Returns whether it answered.
-
-        Errors: ArchivePaused.
-        """
-        since = await self._file.read(lambda database: database.fetched_until(peer)) - _OVERLAP_S
-        while rows := await ask(self._peers, peer, ROWS_PATH, msgspec.msgpack.encode(RowsRequest(since)), HistoryRows):
-            await self._file.write(partial(HistoryDatabase.write, rows=rows, peer=peer))
-            if not rows.more:
-                return True
-            since = rows.until
-        return False
 
     def _note_silent_masters(self) -> None:
         """Marks when another master goes out of reach, and when it is back. Only the leader records that."""
@@ -192,7 +166,7 @@ class ClusterHistory:
         This is needed when a snapshot has replaced the state, or when rows were lost.
         """
         self._recorder = HistoryRecorder(self._state(), self._recorder.rows, self._wall())
-        self._missed.set()
+        self.suspect()
 
     async def _write(self) -> None:
         """Writes the rows that were collected since the last write to the history's file.
@@ -216,15 +190,12 @@ class ClusterHistory:
             await sleep_aligned(WRITE_S)
             await self._write()
 
-    async def _keep_fetching(self) -> None:
-        """Deletes old rows and fetches the other masters', periodically and whenever rows may have been missed."""
-        while True:
-            await asyncio.sleep(WRITE_S)  # after an election the masters have more urgent work
-            self._missed.clear()
-            answered = [False]
-            with contextlib.suppress(ArchivePaused):
-                await self._file.tidy(lambda database: database.trim(self._wall(), self._keep_s))
-                answered = [await self.fetch(peer) for peer in list(self._peers.peers())]
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(FETCH_S if all(answered) else _FETCH_AGAIN_S):
-                    await self._missed.wait()
+    async def _write_all(self) -> None:
+        await self.look()
+        # Shielded, because a cancelled write would lose the rows that it has taken.
+        await asyncio.shield(self._write())
+
+    async def _prepare(self) -> None:
+        """Writes the latest rows and deletes the old ones. The peer does the same, so they do not come back."""
+        await self._write_all()
+        await self._file.tidy(lambda database: database.trim(self._wall(), self._keep_s))

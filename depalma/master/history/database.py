@@ -5,8 +5,10 @@ Writing the same rows again, or those of another master, in any order, is harmle
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
+import msgspec
 from msgspec import Struct
 
 from depalma.master.jobarchive.database import Connection
@@ -16,7 +18,6 @@ DAY_S = 86_400.0
 #: For each length of a sample in seconds, how long such samples are kept at most.
 STEPS = {1: 2 * DAY_S, 32: 60 * DAY_S, 1024: 1e12}
 MAX_BYTES = 256 * 1024 * 1024
-ROWS_AT_ONCE = 5_000
 
 _SUMS = "sum(seconds), sum(running), sum(queued), sum(slots), sum(hosts_up), sum(finished), sum(failed)"
 #: Of two samples of one period, the one that covers more seconds wins, so rows can be merged in any order.
@@ -36,8 +37,6 @@ class HistoryRows(Struct):
     hosts: list[tuple[str, float, str, str, int]] = []
     terms: list[tuple[int, str, float, float]] = []
     samples: list[tuple[int, int, int, int, int, int, int, int, int]] = []
-    until: float = 0.0  #: the rows are complete up to this time
-    more: bool = False
 
 
 class HistoryDatabase(Connection):
@@ -58,11 +57,25 @@ class HistoryDatabase(Connection):
             step INTEGER, at INTEGER, seconds, running, queued, slots, hosts_up, finished, failed,
             PRIMARY KEY (step, at)
         ) WITHOUT ROWID;
-        CREATE TABLE fetched (peer TEXT PRIMARY KEY, until REAL) WITHOUT ROWID;
     """
+    SOURCES = (
+        "SELECT at AS place, CAST(at * 1e6 AS INTEGER) AS mark FROM marks",
+        "SELECT at AS place, CAST(at * 1e6 AS INTEGER) + 1 AS mark FROM hosts",
+        "SELECT last_seen AS place, CAST((since + last_seen) * 1e6 AS INTEGER) AS mark FROM terms",
+        *(f"SELECT at AS place, (at * 1025 + seconds) * step AS mark FROM samples WHERE step = {n}" for n in STEPS),
+    )
+    PIECE, SECTION = 1024, 16_384
 
-    def write(self, rows: HistoryRows, peer: str = "") -> None:
-        """Merges rows of this master, or of a `peer`, into the tables, and sums fine samples into the coarser ones."""
+    def _open(self, read_only: bool) -> None:
+        super()._open(read_only)
+        if not read_only:  # Not in TABLES, because a file that exists may lack it.
+            self._db.execute("CREATE TABLE IF NOT EXISTS cuts (before REAL NOT NULL)")
+
+    def write(self, rows: HistoryRows) -> None:
+        """Merges rows into the tables, and sums fine samples into the coarser ones."""
+        self._changing(row[0] for row in rows.marks)
+        self._changing(row[1] for row in (*rows.hosts, *rows.samples))
+        self._changing(row[3] for row in rows.terms)
         with self._change() as db:
             db.executemany("INSERT OR IGNORE INTO marks VALUES (?, ?, ?, ?)", rows.marks)
             db.executemany("INSERT OR IGNORE INTO hosts VALUES (?, ?, ?, ?, ?)", rows.hosts)
@@ -79,8 +92,14 @@ class HistoryDatabase(Connection):
                     f"WHERE step = {fine} AND at >= :at AND at < :at + {coarse} GROUP BY step {_IF_FULLER}",
                     [{"at": at} for at in {row[1] - row[1] % coarse for row in rows.samples}],
                 )
-            if peer:
-                db.execute("INSERT OR REPLACE INTO fetched VALUES (?, ?)", (peer, rows.until))
+
+    def merge(self, pieces: Sequence[bytes]) -> None:
+        """Writes another master's rows, except those of the period that was deleted here for its size."""
+        [(cut,)] = self._all("SELECT coalesce(max(before), 0) FROM cuts")
+        for piece in pieces:
+            start, rows = msgspec.msgpack.decode(piece, type=tuple[int, HistoryRows])
+            if start >= cut:
+                self.write(rows)
 
     def trim(self, now: float, keep_s: float) -> None:
         """Deletes rows older than `keep_s`, and the oldest tenth of the period if the file is too large.
@@ -89,6 +108,7 @@ class HistoryDatabase(Connection):
         """
         if self.used_bytes() > MAX_BYTES:
             keep_s = min(keep_s, 0.9 * (now - self.oldest(now)))
+            self._db.execute("INSERT INTO cuts VALUES (?)", (now - keep_s,))
         before = {"before": now - keep_s}
         with self._change() as db:
             steps = [(step, now - min(keep_s, most_s)) for step, most_s in STEPS.items()]
@@ -98,20 +118,15 @@ class HistoryDatabase(Connection):
             newer = "SELECT 1 FROM hosts AS next WHERE next.host = hosts.host AND at > hosts.at AND at < :before"
             db.execute(f"DELETE FROM hosts WHERE at < :before AND EXISTS ({newer})", before)
 
-    def fetched_until(self, peer: str) -> float:
-        """Returns the time up to which a peer's rows are here."""
-        return float(self._all("SELECT total(until) FROM fetched WHERE peer = ?", peer)[0][0])
-
-    def rows_after(self, since: float, now: float) -> HistoryRows:
-        """Returns the rows after `since` for another master, up to a time chosen so that no table gives too many."""
-        sources = ("marks WHERE", "hosts WHERE", *(f"samples WHERE step = {step} AND" for step in STEPS))
-        sql = f"at > ? ORDER BY at LIMIT 1 OFFSET {ROWS_AT_ONCE}"
-        until = min([now, *(at for source in sources for (at,) in self._all(f"SELECT at FROM {source} {sql}", since))])
-        marks, hosts, samples = (
-            self._all(f"SELECT * FROM {source} at > ? AND at <= ?", since, until) for source in (*sources[:2], _SAMPLES)
+    def piece(self, number: int) -> bytes:
+        """Returns the start of a period and its rows, for another master."""
+        start = number * self.PIECE
+        sources = ("marks WHERE", "at"), ("hosts WHERE", "at"), ("terms WHERE", "last_seen"), (_SAMPLES, "at")
+        marks, hosts, terms, samples = (
+            self._all(f"SELECT * FROM {source} {at} >= ? AND {at} < ?", start, start + self.PIECE)
+            for source, at in sources
         )
-        terms = self._all("SELECT * FROM terms WHERE last_seen > ? AND since <= ?", since, until)
-        return HistoryRows(marks, hosts, terms, samples, until, until < now)
+        return msgspec.msgpack.encode((start, HistoryRows(marks, hosts, terms, samples)))
 
     def oldest(self, now: float) -> float:
         """Returns the earliest moment that is recorded."""

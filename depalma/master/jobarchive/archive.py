@@ -2,8 +2,8 @@
 
 The replicated state is in every master's memory and cannot hold a year of jobs, yet no job may be lost when it moves
 from there into a file that is not replicated. So the leader proposes to forget only jobs that a majority of masters has
-on disk (`keep_on_majority`). The other masters write them when they apply that log command (`take`), or later find the
-gap in the ids and fetch them (gaps.py). Archiving each job as it ends was rejected because it would delay every result,
+on disk (`keep_on_majority`). The other masters write them when they apply that log command (`take`), or fetch them
+later (replication.py). Archiving each job as it ends was rejected because it would delay every result,
 and a database server because it would have to fail over too (docs/adr/0014).
 
 Call all methods on the event loop's thread. The state is read in slices of 1 ms; packing and disk access run in
@@ -26,24 +26,24 @@ from msgspec.structs import replace
 
 from depalma.common.event_loop import Slices, sleep_aligned
 from depalma.master.blobs.service import BlobService
-from depalma.master.jobarchive import peers as between
 from depalma.master.jobarchive import record as records
 from depalma.master.jobarchive.arguments import ArgumentReader, results_to_archive
 from depalma.master.jobarchive.curve_collector import CurveCollector, CurveSource
 from depalma.master.jobarchive.curves import CurveArchive
 from depalma.master.jobarchive.database import Database, Dropped
 from depalma.master.jobarchive.files import BALLAST_BYTES, ArchiveFile, ArchivePaused
-from depalma.master.jobarchive.gaps import Gaps
 from depalma.master.jobarchive.matches import ArchivedMatches, archived_matches
-from depalma.master.jobarchive.peers import BYTES_AT_ONCE, RECORDS_AT_ONCE, Peers
-from depalma.master.jobarchive.ranges import Range, count, shown
+from depalma.master.jobarchive.peers import Peers, kept_by_peers
+from depalma.master.jobarchive.ranges import Range, count, shown, without
 from depalma.master.jobarchive.record import BadRecord, RawRecord, Record, parts
+from depalma.master.jobarchive.replication import ReplicatedStore
 from depalma.master.jobarchive.results import JobResults
 from depalma.master.jobarchive.search import JobQuery
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.jobs import Job
 from depalma.master.state.printable_text import moment
 from depalma.master.state.queries.job_matches import JobSearch
+from depalma.master.state.snapshot.new_cluster import were_skipped
 from depalma.model import JobView
 from depalma.model.api.accounting import JobUse
 from depalma.model.attempts.ports import ALL_USERS
@@ -53,7 +53,7 @@ __all__ = ["ArchiveLimits", "ArchivePaused", "JobArchive", "JobQuery"]
 log = logging.getLogger(__name__)
 
 DAY_S = 86_400.0
-#: How often limits are checked, and gaps that another master may be able to fill.
+#: How often limits are checked.
 ROUND_S = 5.0
 _WRITE_AT_ONCE = 200
 #: Jobs are read from the state for this long at once; then other work runs for as long.
@@ -86,12 +86,15 @@ class ArchiveStatus(Struct, frozen=True, kw_only=True):
     problem: str = ""
 
 
-class JobArchive:
+class JobArchive(ReplicatedStore):
     """One master's archive of finished jobs.
 
     `state` returns the present state. `dispose` gets forgotten jobs once they are written, to free their memory.
     `blobs` has the arguments that are too large for the state, and `hosts` have the curves.
     """
+
+    NAME = "archive of jobs"
+    COMPARE_S = 3600.0  # Each master archives all jobs by itself.
 
     def __init__(
         self,
@@ -111,13 +114,15 @@ class JobArchive:
         self.limits = limits
         self._why = (f"archive_days {limits.days:g}", f"archive_bytes {limits.size_bytes}")
         self._state = state
-        self._peers = peers
         self._dispose = dispose
         self._blobs = blobs
         self._put_off_at: dict[int, float] = {}  #: by job: when its arguments were first found unreadable
         self._wall = wall
-        self._file = ArchiveFile(directory, Database, on_new=self._suspect, reserve_bytes=reserve_bytes)
-        self._gaps = Gaps(self._file, peers, state)
+        self._file = ArchiveFile(directory, Database, on_new=self.suspect, reserve_bytes=reserve_bytes)
+        super().__init__(self._file, peers)
+        self._known_state = state()  #: installing a snapshot makes a new object, and may skip forgotten jobs
+        self._missing: list[Range] = []  #: jobs that no reachable master has
+        self._may_have_gaps = True  #: whether jobs may have been missed since the last search for gaps
         self.curves = CurveArchive(directory, peers, wall, reserve_bytes)
         self._collector = CurveCollector(self.curves, state, hosts) if hosts else None
         self._forgotten: list[Job] = []  #: dropped from the state, and waiting to be written
@@ -181,7 +186,7 @@ class JobArchive:
             except ArchivePaused:
                 return set()
 
-        own, there = await asyncio.gather(here(), between.kept_by_peers(self._peers, jobs))
+        own, there = await asyncio.gather(here(), kept_by_peers(self._peers, jobs))
         there.update(own)
         majority = (len(self._peers.peers()) + 1) // 2 + 1
         return {job for job in jobs if there[job] >= majority}
@@ -202,7 +207,7 @@ class JobArchive:
         async with self._storing:
             if old:
                 dropped_now = Dropped(max(old), max(old.values()), self._why[0])
-                await self._file.tidy(partial(_note_dropped, dropped_now))
+                await self._file.tidy(partial(Database.note_dropped, dropped=dropped_now))
             known = await self._file.read(partial(_ends_and_readers, [job.id for job in wanted]))
             # A record is out of date if its job was retried, and so has a new end time, or has got other readers.
             fresh = [job for job in wanted if known.get(job.id) != (job.finished_at, job.spec.readers)]
@@ -265,34 +270,33 @@ class JobArchive:
     # ------------------------------------------------------------ in the background
 
     async def run(self) -> None:
-        """Writes forgotten jobs, deletes old ones, and fills gaps, until cancelled."""
+        """Writes forgotten jobs, fetches missed ones and deletes old ones, and the same for curves, until cancelled."""
         if not self.enabled:
             return
+        async with asyncio.TaskGroup() as group:
+            for work in (self._keep_jobs, self.replicate, self._keep_curves, self.curves.replicate):
+                group.create_task(work())
+
+    async def _keep_jobs(self) -> None:
         while True:
             await self._write_forgotten()
-            try:
-                if self._is_empty():
-                    self._gaps.nothing_missing()
-                else:
-                    await self._look()
-            except ArchivePaused as error:
-                log.debug("%s", error)  # logged as an error when the pause began
-            try:
+            if self._known_state is not self._state():
+                self._known_state = self._state()
+                self.suspect()
+            if not self._is_empty():
+                with suppress(ArchivePaused):  # It was logged when the pause began.
+                    await self._trim()
+            with suppress(TimeoutError):
                 async with asyncio.timeout(ROUND_S):
                     await self._wake.wait()
-            except TimeoutError:
-                pass
             self._wake.clear()
 
-    async def keep_curves(self) -> None:
-        """Copies new curves from the hosts and from the other masters, and deletes the oldest, until cancelled."""
+    async def _keep_curves(self) -> None:
+        """Copies new curves from the hosts, and deletes the oldest."""
         while True:
             await sleep_aligned(ROUND_S)
-            if not self.enabled:
-                continue
             with suppress(ArchivePaused):  # It was logged when the pause began.
                 await self.curves.trim(self._wall() - self.limits.days * DAY_S, self.limits.size_bytes // 2)
-                await self.curves.catch_up()
                 if self._collector is not None:
                     await self._collector.collect_new()
 
@@ -312,21 +316,46 @@ class JobArchive:
             except ArchivePaused:
                 # They must not accumulate in memory; a majority of masters archived them before they were forgotten.
                 log.warning("%d finished jobs were forgotten while the archive is paused", len(jobs))
-                self._suspect()
+                self.suspect()
             self._dispose(jobs)
         self._settled.set()
 
-    def _suspect(self) -> None:
-        """Schedules a search for gaps, because jobs may be missing from the file."""
-        self._gaps.suspect()
+    def suspect(self) -> None:
+        """Has missed jobs fetched, and those reported that no master has."""
+        super().suspect()
+        self._may_have_gaps = True
+
+    async def _prepare(self) -> None:
+        await self._settle()
+
+    async def _wanted(self, pieces: list[int]) -> list[int]:
+        """Returns the jobs that the state has forgotten. Those up to the highest that was deleted do not come back."""
+        dropped, state = await self._file.read(Database.dropped), self._state()
+        return [job for job in pieces if dropped.job < job < state.next_job and job not in state.jobs]
+
+    async def _after_comparing(self, failed: Collection[str]) -> None:
+        self._unpacked.clear()  # A record may have been replaced.
+        if (self._may_have_gaps or self._missing) and not self._is_empty():
+            with suppress(ArchivePaused):  # It was logged when the pause began.
+                missing = await self._gaps()
+                if missing and missing != self._missing and not failed:
+                    log.warning("%d finished jobs are in no archive: ids %s", count(missing), shown(missing))
+                self._missing, self._may_have_gaps = missing, self._is_suspect
+        self._counted = False
         self._wake.set()
 
-    async def _look(self) -> None:
-        """Does one round of upkeep: fills gaps if that is due, and deletes jobs by age and size."""
-        if self._gaps.due:
-            await self._gaps.fill()
-            self._counted = False
-        await self._trim()
+    async def _gaps(self) -> list[Range]:
+        """Returns the jobs that are in neither the state nor the file. Ids are consecutive, so each is noticed."""
+        while not self._settled.is_set():
+            await self._settled.wait()
+        state = self._state()
+        live, last = list(state.jobs), state.next_job - 1
+
+        def look(database: Database) -> list[Range]:
+            first = database.dropped().job + 1
+            return without(database.gaps(first, last), live) if first <= last else []
+
+        return [gap for gap in await self._file.tidy(look) if not were_skipped(*gap)]
 
     async def _trim(self) -> None:
         """Deletes jobs until the limits hold, and updates the figures that `status` reports."""
@@ -347,11 +376,6 @@ class JobArchive:
             more, self._dropped, jobs, self._size_bytes = await self._file.tidy(look)
             if jobs >= 0:
                 self._jobs, self._counted = jobs, True
-
-    async def records(self, ranges: Sequence[Range]) -> list[Record]:
-        """Returns records of these ids, as many as fit into one response. Errors: ArchivePaused."""
-        await self._settle()
-        return await self._file.read(partial(_records_from, ranges))
 
     # ------------------------------------------------------------ queries
 
@@ -374,7 +398,7 @@ class JobArchive:
         try:
             found = await self._file.read(look)
         except BadRecord as error:
-            await self._drop_damaged([job], error)
+            await self._drop_damaged(job, error)
             return None
         if found is not None:
             self._unpacked[job] = found
@@ -414,7 +438,7 @@ class JobArchive:
 
         await self._file.read(look)
         for job, error in bad.items():
-            await self._drop_damaged([job], error)
+            await self._drop_damaged(job, error)
         return {job: self._with_lasting_readers(results) for job, results in found.items()}
 
     async def views(self, wanted: JobQuery, before: int, limit: int) -> tuple[list[JobView], int]:
@@ -468,7 +492,7 @@ class JobArchive:
 
         found = await self._file.read(look)
         for job, error in bad.items():
-            await self._drop_damaged([job], error)
+            await self._drop_damaged(job, error)
         return found
 
     async def _settle(self) -> None:
@@ -479,19 +503,18 @@ class JobArchive:
         except TimeoutError:
             log.info("forgotten jobs are still being written")
 
-    async def _drop_damaged(self, jobs: Collection[int], error: Exception) -> None:
-        """Deletes unreadable records, so that the search for gaps fetches them from another master."""
-        log.error("the archive's record of job %s is damaged (%s): fetching it again", shown_ids(jobs), error)
-        for job in jobs:
-            await self._file.tidy(partial(_remove_from, job))
-        self._suspect()
+    async def _drop_damaged(self, job: int, error: Exception) -> None:
+        """Deletes an unreadable record, so that it is fetched from another master."""
+        log.error("the archive's record of job %d is damaged (%s): fetching it again", job, error)
+        await self._file.tidy(lambda database: database.remove(job))
+        self.suspect()
 
     def status(self) -> ArchiveStatus:
         """Returns the state of the archive, as of some seconds ago."""
         before = self._dropped.before or None
         return ArchiveStatus(
             master=self.master_id, jobs=self._jobs, size_bytes=self._size_bytes + self.curves.size_bytes,
-            dropped_before=before, missing=count(self._gaps.missing), problem=self._file.problem,
+            dropped_before=before, missing=count(self._missing), problem=self._file.problem,
         )  # fmt: skip
 
     def lacks(self, since: float | None = None) -> list[str]:
@@ -502,11 +525,9 @@ class JobArchive:
         dropped = self._dropped
         if dropped.before and (since is None or since < dropped.before):
             lines.append(self._what_was_dropped())
-        if self._gaps.missing:
-            ids = shown(self._gaps.missing)
-            lines.append(
-                f"{count(self._gaps.missing)} finished jobs are not in the archive of {self.master_id} (ids {ids})"
-            )
+        if self._missing:
+            ids = shown(self._missing)
+            lines.append(f"{count(self._missing)} finished jobs are not in the archive of {self.master_id} (ids {ids})")
         if self._file.problem:
             lines.append(f"{self.master_id}: {self._file.problem}")
         return lines
@@ -535,25 +556,6 @@ def _pack_into(raws: list[RawRecord], results: dict[int, JobResults], database: 
     database.write(records.pack(raw, results[raw.id]) for raw in raws)
 
 
-def _records_from(ranges: Sequence[Range], database: Database) -> list[Record]:
-    """Returns the records in ranges of ids, up to the number and size that fit one response to another master."""
-    found: list[Record] = []
-    for first, last in ranges:
-        size = sum(len(each.detail) for each in found)
-        if len(found) >= RECORDS_AT_ONCE or size >= BYTES_AT_ONCE:
-            break
-        found += database.records(first, last, RECORDS_AT_ONCE - len(found), BYTES_AT_ONCE - size)
-    return found
-
-
-def _note_dropped(dropped_now: Dropped, database: Database) -> None:
-    database.note_dropped(dropped_now)
-
-
-def _remove_from(job: int, database: Database) -> None:
-    database.remove(job)
-
-
 def _shown[T](found: Sequence[Record], show: Callable[[Record], T], bad: dict[int, Exception]) -> Iterator[T]:
     """Yields what `show` makes of each record, and puts the errors of damaged records into `bad`."""
     for each in found:
@@ -561,8 +563,3 @@ def _shown[T](found: Sequence[Record], show: Callable[[Record], T], bad: dict[in
             yield show(each)
         except (ValueError, TypeError) as error:  # a damaged column may hold anything
             bad[each.id] = error
-
-
-def shown_ids(jobs: Collection[int]) -> str:
-    """Returns ids for a message."""
-    return ", ".join(map(str, sorted(jobs)))

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
-import time
 import zlib
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -16,7 +13,8 @@ from msgspec import Struct
 
 from depalma.master.jobarchive.database import Connection
 from depalma.master.jobarchive.files import ArchiveFile, ArchivePaused
-from depalma.master.jobarchive.peers import CURVES_PATH, Peers, ask
+from depalma.master.jobarchive.peers import Peers
+from depalma.master.jobarchive.replication import ReplicatedStore
 from depalma.model import AttemptRef
 from depalma.model.output.progress import AttemptCurves, thinned
 
@@ -24,11 +22,8 @@ log = logging.getLogger(__name__)
 
 #: The archive keeps at most so many points of a curve.
 ARCHIVED_POINTS = 96
-_ANSWER_S = 10.0
-#: A master that has not answered is left alone for so long.
-_ASK_AGAIN_S = 30.0
-#: Rows of one answer to another master, and of one block in a backup.
-_ROWS_AT_ONCE = 200
+#: Rows of one block in a backup.
+_BLOCK_ROWS = 200
 
 
 class CurveRow(Struct, frozen=True, array_like=True, gc=False):
@@ -37,20 +32,6 @@ class CurveRow(Struct, frozen=True, array_like=True, gc=False):
     attempt: AttemptRef
     copied_at: float
     data: bytes
-
-
-class Cursor(Struct, frozen=True):
-    """The last row that was read of another master. Its random stamp shows whether that is still the same file."""
-
-    row: int = 0
-    stamp: int = 0
-
-
-class CurvePage(Struct, frozen=True):
-    """A page of rows, and the cursor for the next page."""
-
-    rows: list[CurveRow]
-    cursor: Cursor
 
 
 class CurveDatabase(Connection):
@@ -64,21 +45,24 @@ class CurveDatabase(Connection):
         attempt INTEGER NOT NULL, copied REAL NOT NULL, data BLOB NOT NULL, UNIQUE (job, task, attempt)
     );
     CREATE INDEX curves_copied ON curves (copied);
-    CREATE TABLE cursors (peer TEXT PRIMARY KEY, row INTEGER NOT NULL, stamp INTEGER NOT NULL) WITHOUT ROWID;
     CREATE TABLE trimmed (until REAL NOT NULL);
     INSERT INTO trimmed VALUES (0);
     """
+    SOURCES = ("SELECT copied AS place, CAST(copied * 1e6 AS INTEGER) AS mark FROM curves",)
+    PIECE, SECTION = 1, 8192
 
-    def add(self, rows: Iterable[CurveRow], source: tuple[str, Cursor] | None = None) -> None:
-        """Writes the rows that are new. `source` is the master that they came from, and the cursor to store for it."""
+    def add(self, rows: Sequence[CurveRow]) -> None:
+        """Writes the rows that are new."""
+        self._changing(row.copied_at for row in rows)
         with self._change() as db:
             # Rows that were deleted here are not taken back, or masters would pass them around for ever.
             (until,) = db.execute("SELECT until FROM trimmed").fetchone()
             values = [(*row.attempt, row.copied_at, row.data) for row in rows if row.copied_at > until]
             db.executemany("INSERT OR IGNORE INTO curves VALUES (NULL, random() >> 32, ?, ?, ?, ?, ?)", values)
-            if source is not None:
-                peer, cursor = source
-                db.execute("INSERT OR REPLACE INTO cursors VALUES (?, ?, ?)", (peer, cursor.row, cursor.stamp))
+
+    def merge(self, pieces: Sequence[bytes]) -> None:
+        """Writes those of another master's rows that are new."""
+        self.add([row for piece in pieces for row in msgspec.msgpack.decode(piece, type=list[CurveRow])])
 
     def trim(self, copied_before: float, limit_bytes: int) -> int:
         """Deletes rows that are too old, and the oldest while the file exceeds the limit. Returns its size."""
@@ -101,53 +85,43 @@ class CurveDatabase(Connection):
         sql = "SELECT 1 FROM curves WHERE job = ? AND task = ? AND attempt = ?"
         return [ref for ref in attempts if not self._db.execute(sql, ref).fetchall()]
 
-    def cursor_of(self, peer: str) -> Cursor:
-        """Returns the cursor up to which another master's rows have been fetched."""
-        return Cursor(*self._db.execute("SELECT row, stamp FROM cursors WHERE peer = ?", (peer,)).fetchone() or ())
-
-    def after(self, cursor: Cursor) -> CurvePage:
-        """Returns the rows after a cursor.
-
-        A cursor from a file that has since been replaced starts at the beginning.
-        """
-        known = self._db.execute("SELECT 1 FROM curves WHERE row = ? AND stamp = ?", (cursor.row, cursor.stamp))
-        return self._page("row > ?", cursor.row if known.fetchall() else 0)
+    def piece(self, number: int) -> bytes:
+        """Returns the rows that were copied within one second, for another master."""
+        return msgspec.msgpack.encode(self._rows("copied", number, number + 1))
 
     def blocks(self) -> list[tuple[int, int]]:
         """Returns the number of each block of rows, and a sum that changes with its contents."""
-        return self._db.execute("SELECT row / ?, sum(stamp) FROM curves GROUP BY 1", (_ROWS_AT_ONCE,)).fetchall()
+        return self._db.execute("SELECT row / ?, sum(stamp) FROM curves GROUP BY 1", (_BLOCK_ROWS,)).fetchall()
 
     def block(self, number: int) -> list[CurveRow]:
         """Returns the rows of a block."""
-        return self._page("row >= ? AND row < ?", number * _ROWS_AT_ONCE, (number + 1) * _ROWS_AT_ONCE).rows
+        return self._rows("row", number * _BLOCK_ROWS, (number + 1) * _BLOCK_ROWS)
 
-    def _page(self, condition: str, *values: int) -> CurvePage:
-        """Returns up to _ROWS_AT_ONCE rows that meet an SQL condition, and the cursor at the last of them."""
-        sql = f"SELECT row, stamp, job, task, attempt, copied, data FROM curves WHERE {condition} ORDER BY row LIMIT ?"
-        found = self._db.execute(sql, (*values, _ROWS_AT_ONCE)).fetchall()
-        rows = [CurveRow((job, task, attempt), copied, data) for _, _, job, task, attempt, copied, data in found]
-        return CurvePage(rows, Cursor(*found[-1][:2]) if found else Cursor())
+    def _rows(self, column: str, first: int, end: int) -> list[CurveRow]:
+        sql = f"SELECT job, task, attempt, copied, data FROM curves WHERE {column} >= ? AND {column} < ?"
+        return [CurveRow(row[:3], *row[3:]) for row in self._db.execute(sql, (first, end))]
 
 
-class CurveArchive:
+class CurveArchive(ReplicatedStore):
     """The archived curves of one master. Its file is created when the first curve arrives.
 
-    Errors of every method but `of` and `close`: ArchivePaused.
+    Errors of `add`, `lacking` and `trim`: ArchivePaused.
     """
+
+    NAME = "archive of curves"
+    COMPARE_S = 5.0  # Only the leader copies curves from the hosts, which may be gone soon.
 
     def __init__(self, directory: Path, peers: Peers, wall: Callable[[], float], reserve_bytes: int) -> None:
         self.size_bytes = 0
-        # A new file has no cursors, so it is filled from the other masters without further notice.
-        self._file = ArchiveFile(directory, CurveDatabase, on_new=lambda: None, reserve_bytes=reserve_bytes)
-        self._peers = peers
+        self._file = ArchiveFile(directory, CurveDatabase, on_new=self.suspect, reserve_bytes=reserve_bytes)
+        super().__init__(self._file, peers)
         self._wall = wall
-        self._silent_until_s: dict[str, float] = {}
 
     async def add(self, curves: Mapping[AttemptRef, AttemptCurves]) -> None:
         """Thins the curves of attempts that have ended, and writes them."""
         at = self._wall()
         rows = (CurveRow(ref, at, _packed(series)) for ref, series in curves.items())
-        await self._file.write(lambda database: database.add(rows))
+        await self._file.write(lambda database: database.add(list(rows)))
 
     async def lacking(self, attempts: Collection[AttemptRef]) -> list[AttemptRef]:
         """Returns those of the attempts that were never added."""
@@ -159,36 +133,6 @@ class CurveArchive:
             with suppress(ArchivePaused):  # It was logged when the pause began.
                 return await self._file.read(lambda database: _unpacked(database.data(attempts)))
         return {}
-
-    async def after(self, cursor: Cursor) -> CurvePage:
-        """Returns the next rows for another master."""
-        if not self._file.path.exists():
-            return CurvePage([], Cursor())
-        return await self._file.read(lambda database: database.after(cursor))
-
-    async def catch_up(self) -> None:
-        """Copies the curves that the other masters have archived since they were last asked. Skips silent masters."""
-        for peer in list(self._peers.peers()):
-            if time.monotonic() >= self._silent_until_s.get(peer, 0.0):
-                await self._catch_up_with(peer)
-
-    async def _catch_up_with(self, peer: str) -> None:
-        """Fetches a peer's new rows page by page. A peer that does not answer is left alone for _ASK_AGAIN_S."""
-        has_file = self._file.path.exists()
-        cursor = await self._file.read(lambda database: database.cursor_of(peer)) if has_file else Cursor()
-        while (page := await self._page_of(peer, cursor)) and page.rows:
-            cursor = page.cursor
-            await self._file.write(partial(CurveDatabase.add, rows=page.rows, source=(peer, cursor)))
-        if page is None:
-            self._silent_until_s[peer] = time.monotonic() + _ASK_AGAIN_S
-
-    async def _page_of(self, peer: str, cursor: Cursor) -> CurvePage | None:
-        """Asks another master for its archived curves after `cursor`; None if it does not answer in time."""
-        try:
-            async with asyncio.timeout(_ANSWER_S):
-                return await ask(self._peers, peer, CURVES_PATH, msgspec.msgpack.encode(cursor), CurvePage)
-        except TimeoutError:
-            return None
 
     async def trim(self, copied_before: float, limit_bytes: int) -> None:
         """Deletes the oldest curves, by age and by size."""

@@ -6,16 +6,19 @@ Errors are those of sqlite3; `is_damage` distinguishes a damaged file from a ful
 from __future__ import annotations
 
 import sqlite3
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from math import ceil
+from math import ceil, inf
 from pathlib import Path
 from typing import Any
 
+import msgspec
 from msgspec import Struct
 
 from depalma.errors import DepalmaError
 from depalma.master.jobarchive.record import Record
+from depalma.master.jobarchive.replication import Checksums
 from depalma.master.jobarchive.search import JobQuery, any_spelling, conditions
 from depalma.master.state.queries.fair_losses import fair_losses
 from depalma.model.text.names import spellings
@@ -49,6 +52,13 @@ CREATE TABLE records (id INTEGER PRIMARY KEY, head BLOB NOT NULL, detail BLOB NO
 CREATE TABLE facts (key TEXT PRIMARY KEY, value NOT NULL) WITHOUT ROWID;
 """
 _COLUMNS = "jobs.id, name, user, state, submitted, started, finished, tasks, head"
+#: Sums the marks of the rows from :first to before :end, for each :width places. Each mark is scrambled first, by two
+#: squarings with different primes, since the plain marks of different rows often have the same sum.
+_CHECKSUMS = """
+    SELECT CAST(place / :width AS INTEGER), sum(y * y % 1000000007) FROM (
+        SELECT place, x * x % 998244353 AS y FROM (SELECT place, mark % 1000000007 + 1000000000 AS x FROM ({source}))
+    ) WHERE place >= :first AND place < :end GROUP BY 1
+"""
 
 
 class NewerFormat(DepalmaError):
@@ -83,10 +93,17 @@ class Connection:
     WHAT: str  #: for messages
     TABLES: str
     SYNCHRONOUS = "FULL"
+    #: For replication.py: queries that give each row's `place`, which has an index, and its `mark`. That is an integer
+    #: which differs between rows, and between versions of one row.
+    SOURCES: tuple[str, ...]
+    PIECE: int  #: the number of places in a piece
+    SECTION: int  #: the number of places in a section
 
     def __init__(self, path: Path, *, read_only: bool = False) -> None:
         """Opens the file, and creates its tables if it is new. Errors: NewerFormat, sqlite3.Error."""
         self.path = path
+        self._sections: Checksums = {}
+        self._changed_from = 0.0  #: the lowest place whose section's checksum is out of date
         # One thread at a time uses it, but not always the same one.
         self._db = sqlite3.connect(path, timeout=10.0, isolation_level=None, check_same_thread=False)
         try:
@@ -135,6 +152,38 @@ class Connection:
         )
         return int((pages - free) * size)
 
+    def section_checksums(self) -> Checksums:
+        """Returns the checksum of each section. Only those from the lowest changed place on are computed anew."""
+        if self._changed_from < inf:
+            first = int(self._changed_from // self.SECTION)
+            sections = {number: checksum for number, checksum in self._sections.items() if number < first}
+            while (section := self._next_section(first)) is not None:
+                sections |= self._checksums(section, self.SECTION)
+                first = section + 1
+            self._sections, self._changed_from = sections, inf
+        return self._sections
+
+    def piece_checksums(self, section: int) -> Checksums:
+        """Returns the checksum of each piece of a section."""
+        return self._checksums(section, self.PIECE)
+
+    def _changing(self, places: Iterable[float]) -> None:
+        """Notes that rows get written at these places. Deleting old rows need not be noted: no peer has to learn it."""
+        self._changed_from = min([self._changed_from, *places])
+
+    def _next_section(self, first: int) -> int | None:
+        """Returns the lowest section from `first` on that has rows."""
+        queries = (f"SELECT min(place) FROM ({source}) WHERE place >= ?" for source in self.SOURCES)
+        places = (self._db.execute(sql, (first * self.SECTION,)).fetchone()[0] for sql in queries)
+        return min((int(place // self.SECTION) for place in places if place is not None), default=None)
+
+    def _checksums(self, section: int, width: int) -> Checksums:
+        values = {"first": section * self.SECTION, "end": (section + 1) * self.SECTION, "width": width}
+        sums: Counter[int] = Counter()
+        for source in self.SOURCES:
+            sums.update(dict(self._db.execute(_CHECKSUMS.format(source=source), values)))
+        return dict(sums)
+
 
 class Database(Connection):
     """One connection to the archive's file."""
@@ -142,6 +191,8 @@ class Database(Connection):
     FILE = "jobs.sqlite"
     WHAT = "archive of finished jobs"
     TABLES = _TABLES
+    SOURCES = ("SELECT id AS place, id * 1000003 + CAST(finished * 1000 AS INTEGER) AS mark FROM jobs",)
+    PIECE, SECTION = 1, 1024
     _chosen: Sequence[tuple[int, float]] = ()  #: the id and the end time of jobs that are yet to be deleted for size
 
     # ------------------------------------------------------------ writing
@@ -149,6 +200,7 @@ class Database(Connection):
     def write(self, records: Iterable[Record]) -> None:
         """Writes records durably; replaces existing ones."""
         rows = list(records)
+        self._changing(row.id for row in rows)
         columns = [
             (row.id, row.name, row.user, row.state, row.submitted_at, row.started_at, row.finished_at, row.tasks)
             for row in rows
@@ -161,7 +213,14 @@ class Database(Connection):
             )
             db.executemany("INSERT OR REPLACE INTO records VALUES (?, ?, ?)", [(r.id, r.head, r.detail) for r in rows])
 
+    def merge(self, pieces: Sequence[bytes]) -> None:
+        """Writes another master's records, if their jobs are not here or have ended once more."""
+        theirs = [record for piece in pieces for record in msgspec.msgpack.decode(piece, type=list[Record])]
+        ends = dict(self._with_ids("SELECT id, finished FROM jobs", [record.id for record in theirs]))
+        self.write(record for record in theirs if record.finished_at > ends.get(record.id, -inf))
+
     def remove(self, job: int) -> None:
+        self._changing([job])
         with self._change() as db:
             _remove(db, [job])
 
@@ -264,19 +323,18 @@ class Database(Connection):
         """Yields the id and the compressed full record of each of these jobs that is in the file."""
         return self._with_ids("SELECT id, detail FROM records", jobs)
 
-    def records(self, first: int, last: int, limit: int, limit_bytes: int) -> list[Record]:
-        """Returns complete records of these ids in ascending order: at least one if there is any, up to the limits."""
-        sql = f"SELECT {_COLUMNS}, detail FROM jobs JOIN records USING (id) WHERE id BETWEEN ? AND ? "
-        found: list[Record] = []
-        size = 0
-        for row in self._db.execute(sql + "ORDER BY id LIMIT ?", (first, last, limit)):
+    def records(self, first: int, last: int) -> list[Record]:
+        """Returns the complete records of these ids, in ascending order."""
+        sql = f"SELECT {_COLUMNS}, detail FROM jobs JOIN records USING (id) WHERE id BETWEEN ? AND ? ORDER BY id"
+        found = []
+        for row in self._db.execute(sql, (first, last)):
             tags = tuple(tag for (tag,) in self._db.execute("SELECT tag FROM tags WHERE job = ?", (row[0],)))
-            record = _record(row, tags, row[9])
-            found.append(record)
-            size += len(record.detail)
-            if size >= limit_bytes:
-                break
+            found.append(_record(row, tags, row[9]))
         return found
+
+    def piece(self, number: int) -> bytes:
+        """Returns the record of a job, for another master."""
+        return msgspec.msgpack.encode(self.records(number, number))
 
     def search(self, wanted: JobQuery, before: int, limit: int) -> Page:
         """Returns up to `limit` matching jobs with ids below `before`, newest first, without their details.

@@ -16,11 +16,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from depalma.errors import DepalmaError
-from depalma.master.jobarchive.database import Connection, Database, NewerFormat, is_damage
+from depalma.master.jobarchive.database import Connection, NewerFormat, is_damage
 
 log = logging.getLogger(__name__)
 
-FILE = Database.FILE
 #: Disk space that the archive leaves free for the Raft log: a master that cannot write its log stops.
 BALLAST_BYTES = 256 * 1024 * 1024
 #: A file that could not be used is tried again after this long.

@@ -11,18 +11,9 @@ from typing import Protocol
 import msgspec
 from msgspec import Struct
 
-from depalma.master.jobarchive.ranges import Range
-from depalma.master.jobarchive.record import Record
-
 log = logging.getLogger(__name__)
 
 KEEP_PATH = "/internal/archive/keep"
-RECORDS_PATH = "/internal/archive/records"
-CURVES_PATH = "/internal/archive/curves"
-#: Limits of one request or response: records, ranges, bytes.
-RECORDS_AT_ONCE = 500
-RANGES_AT_ONCE = 1_000
-BYTES_AT_ONCE = 4 * 1024 * 1024
 
 
 class KeepRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -37,12 +28,6 @@ class KeepAnswer(Struct, frozen=True):
     kept: tuple[int, ...]
 
 
-class RecordsRequest(Struct, frozen=True, forbid_unknown_fields=True):
-    """Ranges of ids that the requesting master is missing."""
-
-    ranges: tuple[tuple[int, int], ...]
-
-
 class Peers(Protocol):
     """The other masters."""
 
@@ -55,22 +40,16 @@ class Peers(Protocol):
 
 async def kept_by_peers(peers: Peers, jobs: Sequence[int]) -> Counter[int]:
     """Returns on how many other masters each of the jobs is archived."""
-    body = msgspec.msgpack.encode(KeepRequest(tuple(jobs)))
+    body = KeepRequest(tuple(jobs))
     answers = await asyncio.gather(*(ask(peers, peer, KEEP_PATH, body, KeepAnswer) for peer in peers.peers()))
     return Counter(job for answer in answers if answer for job in set(answer.kept))
 
 
-async def records_of(peers: Peers, peer: str, ranges: Sequence[Range]) -> list[Record] | None:
-    """Returns some of the records that a peer has in these ranges; None if it does not answer."""
-    body = msgspec.msgpack.encode(RecordsRequest(tuple(ranges)))
-    return await ask(peers, peer, RECORDS_PATH, body, list[Record])
-
-
-async def ask[T](peers: Peers, peer: str, path: str, body: bytes, kind: type[T]) -> T | None:
+async def ask[T](peers: Peers, peer: str, path: str, body: Struct, kind: type[T]) -> T | None:
     """Returns the decoded response of a peer; None if there is none that can be read."""
-    answer = await peers.ask_peer(peer, path, body)
+    answer = await peers.ask_peer(peer, path, msgspec.msgpack.encode(body))
     try:
         return None if answer is None else msgspec.msgpack.decode(answer, type=kind)
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:  # perhaps from another release
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         log.warning("master %s: its response to %s cannot be decoded: %s", peer, path, error)
         return None

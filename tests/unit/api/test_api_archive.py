@@ -10,7 +10,8 @@ import pytest
 
 from depalma.common.config import Settings
 from depalma.master.blobs.service import master_token
-from depalma.master.jobarchive.peers import KEEP_PATH, RECORDS_PATH
+from depalma.master.jobarchive.peers import KEEP_PATH
+from depalma.master.jobarchive.replication import ROWS_PATH
 from depalma.master.state.commands import ForgetJobs
 from depalma.master.state.snapshot import codec
 from depalma.master.state.snapshot.new_cluster import begin_anew
@@ -199,13 +200,14 @@ async def test_accounting_counts_what_ended_in_a_time_wherever_it_is(bench: Benc
 
 async def test_masters_ask_each_other_and_users_do_not(bench: Bench) -> None:
     job, live = ended(bench), bench.submit()
-    for path in (KEEP_PATH, RECORDS_PATH):
+    for path in (KEEP_PATH, ROWS_PATH):
         assert (await bench.post(path, {}, 403))["code"] == "not_authorised"
     headers = {"Authorization": f"Bearer {master_token(SECRETS.raft_secret)}"}
     kept = await bench.post(KEEP_PATH, {"jobs": [job, live, 99]}, headers=headers)
     assert kept == {"kept": [job]}
-    records = await bench.post(RECORDS_PATH, {"ranges": [[1, 99]]}, headers=headers)
-    assert [record[0] for record in records] == [job]
+    answer = await bench.post(ROWS_PATH, {"store": "archive of jobs", "section": 0}, headers=headers)
+    assert list(answer["checksums"]) == [str(job)]
+    assert (await bench.post(ROWS_PATH, {"store": "other"}, 400, headers=headers))["code"] == "bad_field"
 
 
 async def test_a_paused_archive_is_said_and_the_rest_goes_on(bench: Bench) -> None:

@@ -168,14 +168,16 @@ async def test_a_job_waits_for_the_blob_of_its_arguments_and_keeps_a_short_text(
     await bench.call("PUT", f"/v1/blobs/{payload.digest}", 201, data=data)
     await forget(bench, job)
     assert (await ranked(bench, "jobs=1", "argument"))[0].startswith("lr=0.1, token='(hidden)', weights=b")
-    assert len((await bench.master.archive.records([(job, job)]))[0].detail) < 2_000
+    assert len(await bench.master.archive._file.read(lambda database: database.detail(job))) < 2_000
 
 
 async def test_records_of_older_releases_are_ranked_and_those_can_read_ours(bench: Bench) -> None:
     job, archive = sweep(bench, good(0.5, 0.1)), bench.master.archive
     old = records.pack(at_once(records.take(bench.master.state.jobs[job])))
     await forget(bench, job)
-    assert zlib.decompress((await archive.records([(job, job)]))[0].detail) == zlib.decompress(old.detail)
+    assert zlib.decompress(await archive._file.read(lambda database: database.detail(job))) == zlib.decompress(
+        old.detail
+    )
     await archive._file.write(lambda database: database.write([old]))
     found = await bench.get("/v1/ranking?jobs=1&sort=loss")
     assert [row["task"] for row in found["tasks"]] == ["1.1", "1.0"]

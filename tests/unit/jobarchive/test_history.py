@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 
-from depalma.master.history.cluster_history import ClusterHistory, RowsRequest
-from depalma.master.history.database import DAY_S, HistoryDatabase
+from depalma.master.history.cluster_history import ClusterHistory
+from depalma.master.history.database import DAY_S, HistoryDatabase, HistoryRows
 from depalma.master.state.commands import AddHost, AnyLogCommand, HostLost, HostUp, SubmitJob, encode
 from depalma.master.state.event_log import KEEP_EVENTS
 from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import JobSpec
+from tests.support.other_masters import OtherMasters
 from tests.unit.api.conftest import FACTS, LoneReplica
 
 BEGIN = 1_024_000_000
@@ -24,15 +26,10 @@ class Recording:
     """A state and its history, on a clock of their own."""
 
     def __init__(self, directory: Path, peer: Recording | None = None, reserve_bytes: int = 0) -> None:
-        self.now, self.peer = float(BEGIN), peer
+        self.now, peers = float(BEGIN), OtherMasters({"m2": peer.history} if peer else {})
         self.machine, self.replica = ClusterStateMachine(), LoneReplica()
         options: dict[str, Any] = {"wall": lambda: self.now, "reserve_bytes": reserve_bytes}
-        self.history = ClusterHistory("m1", directory, 30, lambda: self.machine.state, self.replica, self, **options)
-
-    async def ask_peer(self, peer: str, path: str, body: bytes) -> bytes:
-        assert self.peer is not None
-        since, now = msgspec.msgpack.decode(body, type=RowsRequest).since, self.peer.now
-        return msgspec.msgpack.encode(await self.peer.history.read(lambda database: database.rows_after(since, now)))
+        self.history = ClusterHistory("m1", directory, 30, lambda: self.machine.state, self.replica, peers, **options)
 
     def apply(self, command: AnyLogCommand) -> None:
         self.machine.apply(encode(command), 1)
@@ -79,15 +76,32 @@ def check(database: HistoryDatabase) -> None:
 async def test_a_master_with_a_damaged_file_gets_all_from_another(
     recording: Callable[..., Recording], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("depalma.master.history.database.ROWS_AT_ONCE", 20)
+    monkeypatch.setattr("depalma.master.history.database.HistoryDatabase.PIECE", 32)
     (tmp_path / HistoryDatabase.FILE).write_bytes(b"no database" * 1_000)
     one = recording()
     other = recording(tmp_path, peer=one)
     await one.live()
     await one.history.read(check)
     for _ in range(2):
-        assert await other.history.fetch("m1")
+        assert await other.history.compare()
         await other.history.read(check)
+
+
+@pytest.mark.parametrize("limit", ["age", "size"])
+async def test_deleted_rows_do_not_come_back(recording: Callable[..., Recording], tmp_path: Path, limit: str) -> None:
+    one = recording()
+    await one.live()
+    other = recording(tmp_path, peer=one)
+    assert await other.history.compare()
+    one.now = later = BEGIN + (31 if limit == "age" else 1) * DAY_S
+    with closing(HistoryDatabase(tmp_path / HistoryDatabase.FILE)) as database, pytest.MonkeyPatch.context() as patch:
+        if limit == "size":
+            patch.setattr("depalma.master.history.database.MAX_BYTES", 0)
+        database.trim(later, 30 * DAY_S)
+    other = recording(tmp_path, peer=one)
+    other.now = later
+    assert await other.history.compare()
+    assert await other.history.read(lambda database: database.marks(0, BEGIN + 200, 9)) == []
 
 
 async def test_a_full_disk_pauses_the_history_and_says_so(recording: Callable[..., Recording]) -> None:
@@ -108,6 +122,6 @@ async def test_age_takes_the_detail_first_and_leaves_each_host_its_last_state(
     check(database)
     assert database.bins(BEGIN, 1, 1)[1] == [None]
     database.trim(BEGIN + 31 * DAY_S, 30 * DAY_S)
-    left = database.rows_after(0, 1e11)
+    _, left = msgspec.msgpack.decode(database.piece(BEGIN // database.PIECE), type=tuple[int, HistoryRows])
     database.close()
     assert (left.marks, left.samples, left.terms, [host[2] for host in left.hosts]) == ([], [], [], ["lost"])

@@ -17,15 +17,16 @@ from chaos.waiting import TooLate
 from depalma.master.jobarchive import files
 from depalma.master.jobarchive.archive import ArchiveLimits, ArchivePaused, JobArchive
 from depalma.master.jobarchive.database import Database
-from depalma.master.jobarchive.files import FILE
-from depalma.master.jobarchive.peers import KEEP_PATH, KeepAnswer, KeepRequest, RecordsRequest
+from depalma.master.jobarchive.peers import KEEP_PATH, KeepAnswer, KeepRequest
 from depalma.master.jobarchive.search import JobQuery
 from depalma.master.state import commands as c
 from depalma.master.state.jobs import Job
 from depalma.master.state.machine import ClusterStateMachine
 from depalma.master.state.snapshot.new_cluster import begin_anew
 from depalma.model import JobSpec
+from tests.support.other_masters import OtherMasters
 
+FILE = Database.FILE
 LIMITS = ArchiveLimits(days=365.0, size_bytes=2**30)
 
 
@@ -86,10 +87,11 @@ class Masters:
         return list(range(first, first + jobs))
 
 
-class Others:
+class Others(OtherMasters):
     """The other masters, as one of them sees them."""
 
     def __init__(self, masters: Masters, own: str) -> None:
+        super().__init__(masters.archives)
         self._masters = masters
         self._own = own
 
@@ -104,8 +106,7 @@ class Others:
             if path == KEEP_PATH:
                 kept = await archive.keep(msgspec.msgpack.decode(body, type=KeepRequest).jobs)
                 return msgspec.msgpack.encode(KeepAnswer(tuple(kept)))
-            found = await archive.records(msgspec.msgpack.decode(body, type=RecordsRequest).ranges)
-            return msgspec.msgpack.encode(found)
+            return await super().ask_peer(peer, path, body)
         except ArchivePaused:
             return None
 
@@ -189,6 +190,57 @@ async def test_a_master_that_was_down_gets_what_it_missed_from_the_others(tmp_pa
         assert live[0] in masters.machines["m3"].state.jobs
 
 
+async def test_only_the_jobs_that_a_master_lacks_are_sent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("depalma.master.jobarchive.replication.BYTES_AT_ONCE", 1)
+    async with running(tmp_path) as masters:
+        jobs = masters.ended(1_100)
+        await masters.archives["m1"].keep(jobs)
+        await masters.archives["m2"].keep(jobs)
+        await masters.archives["m3"].keep([job for job in jobs if job not in (1_050, 1_060, 1_070)])
+        await masters.stop("m3")
+        masters.apply(c.ForgetJobs(tuple(job for job in jobs if job != 1_070), time.time()))
+        for name in ("m1", "m2"):
+            await masters.archives[name]._write_forgotten()
+        archive = masters.start("m3")
+        asked = archive._peers.asked
+        assert await archive.compare()
+        assert [each.pieces for each in asked if each.pieces] == [(1_050, 1_060), (1_060,)]
+        assert {each.section for each in asked} == {None, 1}, "an equal section is not looked into"
+        assert await archive.compare()
+        asked.clear()
+        assert await archive.compare()
+        assert [(each.section, each.pieces) for each in asked] == [(None, ())] * 2, "one question for each peer"
+
+
+async def test_a_master_that_missed_a_retry_gets_the_newer_record_and_gives_nobody_its_own(tmp_path: Path) -> None:
+    async with running(tmp_path, 2) as masters:
+        (job,), now = masters.ended(1, at=time.time() - 60), time.time()
+        await masters.archives["m1"].keep_on_majority([job])
+        await masters.stop("m2")
+        masters.apply(c.RetryJobs("", (job,), now, cancelled=True))
+        masters.apply(c.CancelJobs("", (job,), now, "ann"))
+        masters.apply(c.ForgetJobs((job,), now))
+        await masters.archives["m1"]._write_forgotten()
+        masters.start("m2")
+        for archive in masters.archives.values():
+            assert await archive.compare()
+            assert [view.finished_at for view in await archive.views_of([job])] == [now]
+
+
+async def test_deleted_jobs_do_not_come_back(tmp_path: Path) -> None:
+    async with running(tmp_path, 2) as masters:
+        jobs = masters.ended(3, at=time.time() - 100) + masters.ended(2)
+        masters.apply(c.ForgetJobs(tuple(jobs), time.time()))
+        for archive in masters.archives.values():
+            await archive._write_forgotten()
+        await archive._file.tidy(lambda database: database.trim(time.time() - 50, 2**30, ("days", "bytes")))
+        await masters.stop("m2")
+        archive = masters.start("m2")
+        assert await archive.compare()
+        assert await ids(archive) == [5, 4]
+        assert archive.status().missing == 0
+
+
 async def test_what_no_master_has_is_said(tmp_path: Path) -> None:
     async with running(tmp_path) as masters:
         jobs = masters.ended(10)
@@ -252,7 +304,7 @@ async def test_a_record_that_cannot_be_read_is_taken_from_another_master(tmp_pat
             database.execute("UPDATE records SET detail = x'00', head = x'00' WHERE id = 2")
         database.close()
         assert await archive.job(2) is None
-        await until(lambda: not archive._gaps.due)
+        assert await archive.compare()
         assert await archive.job(2) is not None, "it came from another master"
         assert await ids(archive) == [3, 2, 1]
 
@@ -274,7 +326,6 @@ async def test_a_full_disk_pauses_it_and_nothing_else(tmp_path: Path) -> None:
             masters.run(name)
         await until(lambda: masters.freed.count(4) == 3)
         archive._file._reserve_bytes = 0
-        archive._wake.set()
         await until(lambda: archive.status().jobs == 4)
         assert await ids(archive) == jobs[::-1]
         assert archive.lacks() == []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 from collections.abc import Iterator
 from fnmatch import fnmatchcase
@@ -103,14 +104,12 @@ def test_a_record_comes_back_as_it_was_and_is_replaced_by_a_newer_one(database: 
     rng = random.Random(1)
     rows = [record(job, rng) for job in range(1, 30)]
     database.write(rows)
-    back = database.records(5, 20, 100, 2**30)
+    back = database.records(5, 20)
     assert [each.id for each in back] == list(range(5, 21))
     assert {each.id: set(each.tags) for each in back} == {each.id: set(each.tags) for each in rows[4:20]}
     assert [msgspec.structs.replace(each, tags=()) for each in back] == [
         msgspec.structs.replace(each, tags=()) for each in rows[4:20]
     ]
-    assert len(database.records(1, 99, 3, 2**30)) == 3
-    assert len(database.records(1, 99, 100, 1)) == 1, "one at least, however large"
     newer = record(7, rng, finished=5000.0)
     database.write([newer])
     assert [each.finished_at for each in database.heads([7, 8, 99])] == [5000.0, rows[7].finished_at]
@@ -129,6 +128,18 @@ def test_a_failed_write_leaves_nothing(database: Database) -> None:
     assert database.count() == 0
     database.write([record(2, rng)])
     assert database.count() == 1
+
+
+def test_other_jobs_that_ended_at_the_same_time_have_another_checksum(database: Database) -> None:
+    rng, seen = random.Random(1), set()
+    choices = list(itertools.combinations(range(1, 9), 3))
+    for jobs in choices:
+        database.write(record(job, rng, finished=5.0) for job in jobs)
+        seen.add(database.section_checksums()[0])
+        for job in jobs:
+            database.remove(job)
+    assert len(seen) == len(choices)
+    assert database.section_checksums() == {}
 
 
 def test_gaps(database: Database) -> None:

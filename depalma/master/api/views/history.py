@@ -12,13 +12,12 @@ from aiohttp import web
 from depalma.common.event_loop import in_slices
 from depalma.master.api.context import Api, now
 from depalma.master.api.problems import Problem, bad_field
-from depalma.master.api.request_parsing import BodyDecoder, query_integer
+from depalma.master.api.request_parsing import query_integer
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.views.caches import CACHES
 from depalma.master.api.views.cluster import by_name
 from depalma.master.api.views.parameters import LAST_MOMENT, number_of, text_of
-from depalma.master.history.cluster_history import ROWS_PATH, RowsRequest
-from depalma.master.history.database import STEPS, HistoryDatabase, HistoryRows
+from depalma.master.history.database import STEPS, HistoryDatabase
 from depalma.master.jobarchive.archive import ArchivePaused
 from depalma.master.state.jobs import Job
 from depalma.master.state.printable_text import moment as in_words
@@ -40,7 +39,6 @@ _CLOCK_SKEW_S = 5.0
 _MAX_ARCHIVED_JOBS = 10_000
 #: When a period has more marks than are shown, these come first.
 _NOTABLE = ("host.lost", "master.lost", "cluster.", "code.added")
-_ROWS = BodyDecoder(RowsRequest)
 
 
 async def _read[T](api: Api, work: Callable[[HistoryDatabase], T]) -> T:
@@ -225,12 +223,6 @@ def _attempts(slices: dict[Job, list[int]], at: float) -> Generator[None, None, 
     return found
 
 
-async def rows(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns the rows of the history after a time, to another master that may have missed them."""
-    wanted: RowsRequest = await api.parsed(request, _ROWS)
-    return api.reply(request, await _read(api, lambda database: database.rows_after(wanted.since, now())))
-
-
 _PERIOD = READ_QUERY | {"since", "until"}
 
 ROUTES = (
@@ -243,6 +235,4 @@ ROUTES = (
           query=READ_QUERY, returns=MastersHistory),
     Route("GET", "/v1/history/moment", Permission.VIEW, moment, Mode.READ, "Show the cluster as it was at a moment",
           query=READ_QUERY | {"at", "host"}, returns=Moment),
-    Route("POST", ROWS_PATH, Permission.MASTER, rows, Mode.LOCAL, "Give rows of the history", body=_ROWS,
-          returns=HistoryRows),
 )  # fmt: skip
