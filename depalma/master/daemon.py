@@ -440,7 +440,6 @@ class Master:
             asyncio.create_task(self._blob_upkeep.run(), name="blobs"),
             asyncio.create_task(self.blobs.freeing.run(self._flush_log), name="freeing"),
             asyncio.create_task(self.archive.run(), name="archive"),
-            asyncio.create_task(self.archive.keep_curves(), name="archive of curves"),
             asyncio.create_task(self.history.run(), name="history"),
         ]
         for task in self._background_tasks:

@@ -1,4 +1,4 @@
-"""Jobs that the state has forgotten: the API shows them from the archive, and masters exchange their records."""
+"""Jobs that the state has forgotten: the API shows them from the archive, and the leader has them archived."""
 
 from __future__ import annotations
 
@@ -15,16 +15,7 @@ from depalma.master.api.problems import Problem
 from depalma.master.api.request_parsing import BodyDecoder
 from depalma.master.api.route import Handler, Mode, Permission, Route
 from depalma.master.jobarchive.archive import ArchivePaused, ArchiveStatus
-from depalma.master.jobarchive.curves import Cursor, CurvePage
-from depalma.master.jobarchive.peers import (
-    CURVES_PATH,
-    KEEP_PATH,
-    RECORDS_PATH,
-    KeepAnswer,
-    KeepRequest,
-    RecordsRequest,
-)
-from depalma.master.jobarchive.record import Record
+from depalma.master.jobarchive.peers import KEEP_PATH, KeepAnswer, KeepRequest
 from depalma.master.state.jobs import Job
 from depalma.master.state.printable_text import moment
 from depalma.master.state.queries.views import job_view
@@ -32,8 +23,6 @@ from depalma.master.state.snapshot.new_cluster import was_submitted
 from depalma.model import JobView
 
 _KEEP = BodyDecoder(KeepRequest)
-_CURVES = BodyDecoder(Cursor)
-_RECORDS = BodyDecoder(RecordsRequest)
 
 
 class ForgottenJob(Problem):
@@ -132,32 +121,8 @@ async def keep(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, KeepAnswer(tuple(sorted(kept))))
 
 
-async def records(api: Api, request: web.Request) -> web.StreamResponse:
-    """Replies to another master with the records of the archived jobs that it is missing."""
-    wanted: RecordsRequest = await api.parsed(request, _RECORDS)
-    try:
-        found = await api.services.archive.records(wanted.ranges)
-    except ArchivePaused as error:
-        raise Problem("job_gone", str(error)) from None
-    return api.reply(request, found)
-
-
-async def curves(api: Api, request: web.Request) -> web.StreamResponse:
-    """Replies to another master with the next archived curves (tasks' values over time) after its cursor."""
-    cursor: Cursor = await api.parsed(request, _CURVES)
-    try:
-        page = await api.services.archive.curves.after(cursor)
-    except ArchivePaused as error:
-        raise Problem("job_gone", str(error)) from None
-    return api.reply(request, page)
-
-
 ROUTES = (
     Route("GET", "/v1/archive", Permission.VIEW, status, Mode.LOCAL, "The archive of finished jobs of this master",
           returns=ArchiveStatus),
     Route("POST", KEEP_PATH, Permission.MASTER, keep, Mode.LOCAL, "Archive jobs", body=_KEEP, returns=KeepAnswer),
-    Route("POST", RECORDS_PATH, Permission.MASTER, records, Mode.LOCAL, "Give archived jobs", body=_RECORDS,
-          returns=list[Record]),
-    Route("POST", CURVES_PATH, Permission.MASTER, curves, Mode.LOCAL, "Give archived curves", body=_CURVES,
-          returns=CurvePage),
 )  # fmt: skip
