@@ -73,9 +73,10 @@ class HistoryDatabase(Connection):
 
     def write(self, rows: HistoryRows) -> None:
         """Merges rows into the tables, and sums fine samples into the coarser ones."""
-        self._changing(row[0] for row in rows.marks)
-        self._changing(row[1] for row in (*rows.hosts, *rows.samples))
-        self._changing(row[3] for row in rows.terms)
+        self._changing(at for at, *_ in rows.marks)
+        self._changing(at for _, at, *_ in rows.hosts)
+        self._changing(at for _, at, *_ in rows.samples)
+        self._changing(last_seen for *_, last_seen in rows.terms)
         with self._change() as db:
             db.executemany("INSERT OR IGNORE INTO marks VALUES (?, ?, ?, ?)", rows.marks)
             db.executemany("INSERT OR IGNORE INTO hosts VALUES (?, ?, ?, ?, ?)", rows.hosts)

@@ -274,7 +274,7 @@ class JobArchive(ReplicatedStore):
         if not self.enabled:
             return
         async with asyncio.TaskGroup() as group:
-            for work in (self._keep_jobs, self.replicate, self._keep_curves, self.curves.replicate):
+            for work in (self.replicate, self._keep_jobs, self.curves.replicate, self._keep_curves):
                 group.create_task(work())
 
     async def _keep_jobs(self) -> None:
@@ -283,7 +283,8 @@ class JobArchive(ReplicatedStore):
             if self._known_state is not self._state():
                 self._known_state = self._state()
                 self.suspect()
-            if not self._is_empty():
+            # Fetching comes first, also at the start: no id below a deleted one is fetched any more.
+            if not self._is_empty() and not self._comparing.locked():
                 with suppress(ArchivePaused):  # It was logged when the pause began.
                     await self._trim()
             with suppress(TimeoutError):

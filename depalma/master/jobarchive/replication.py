@@ -8,6 +8,7 @@ whether its files were lost or restored (DESIGN.md).
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import time
 from collections.abc import Callable, Collection, Sequence
@@ -89,6 +90,7 @@ class ReplicatedStore:
         self._rows_file = file
         self._peers = peers
         self._is_suspect = True
+        self._comparing = asyncio.Lock()
         self._failures: dict[str, _Failure] = {}  #: by peer
         #: by peer: its checksums of sections and this master's, as of the last comparison that was completed
         self._compared: dict[str, tuple[Checksums, Checksums]] = {}
@@ -113,7 +115,8 @@ class ReplicatedStore:
         while True:
             if self._is_suspect or time.monotonic() >= due_s:
                 began_s = time.monotonic()
-                await self.compare()
+                async with self._comparing:
+                    await self.compare()
                 due_s = min([began_s + self.COMPARE_S, *(each.retry_at_s for each in self._failures.values())])
             await sleep_aligned(1.0)
 

@@ -241,6 +241,22 @@ async def test_deleted_jobs_do_not_come_back(tmp_path: Path) -> None:
         assert archive.status().missing == 0
 
 
+async def test_a_master_that_returns_fetches_before_it_deletes(tmp_path: Path) -> None:
+    """Deleting a job ends the search for all lower ids, and a job that ran for long has one."""
+    now = time.time()
+    async with running(tmp_path, 2, ArchiveLimits(days=10.0, size_bytes=2**30)) as masters:
+        (long,), (short,) = masters.ended(1), masters.ended(1, at=now - 9.9 * 86_400)
+        await masters.archives["m1"].keep_on_majority([short])
+        await masters.stop("m2")
+        masters.apply(c.ForgetJobs((long, short), now))
+        await masters.archives["m1"]._write_forgotten()
+        archive = masters.start("m2")
+        archive._wall = lambda: now + 86_400
+        masters.run("m2")
+        await until(lambda: archive.status().dropped_before)
+        assert await ids(archive) == [long]
+
+
 async def test_what_no_master_has_is_said(tmp_path: Path) -> None:
     async with running(tmp_path) as masters:
         jobs = masters.ended(10)
