@@ -134,10 +134,16 @@ def test_a_master_that_has_missed_rows_of_every_kind_answers_alone(
 ) -> None:
     cluster = fresh_cluster(masters=3, agents=1, settings={"history_jobs": 1, "snapshot_every_entries": 20})
     leader = cluster.leader()
-    away, third = sorted({"m1", "m2", "m3"} - {leader})
+    lost, third = sorted({"m1", "m2", "m3"} - {leader})
+    # A snapshot has the latest entries of the audit log, so this one stands for those that are older.
+    cluster.kill(third)
+    AuditFiles(cluster.directory / third / "audit").add(
+        [AuditEntry(1, time.time(), "ann", True, *"ab", "job.submit", "0", "")]
+    )
+    cluster.restart(third)
     with cluster.client() as client:
         client.command(["true"]).wait(60)
-        cluster.kill(away)
+        cluster.kill(lost)
         job = client.command(["sh", "-c", "echo step=1 loss=0.5 >&3"], name="missed")
         job.wait(60)
         for _ in range(12):
@@ -152,27 +158,21 @@ def test_a_master_that_has_missed_rows_of_every_kind_answers_alone(
         return {
             "jobs": jobs,
             "curves": job.id in jobs and get(f"jobs/{job.id}/curves?tasks=0")["tasks"][0]["lines"],
-            "history": get("history/marks?kind=master.lost")["marks"],  # Only the leader records these.
+            "history": get(f"history/marks?kind=master.lost&host={lost}")["marks"][-1:],  # Only a leader records it.
             "audit": get("audit?action=job.submit")["entries"],
         }
 
-    # A snapshot has the latest entries of the audit log, so this one stands for those that are older.
-    cluster.kill(third)
-    AuditFiles(cluster.directory / third / "audit").add(
-        [AuditEntry(1, time.time(), "ann", True, *"ab", "job.submit", "0", "")]
-    )
-    cluster.restart(third)
     wait_until(lambda: rows(leader), lambda seen: all(seen.values()), timeout_s=60)
     expected = rows(leader) | {"audit": wait_until(lambda: rows(third)["audit"], lambda seen: len(seen) == 15)}
     if disk == "empty":
-        shutil.rmtree(cluster.directory / away)
-        away = cluster.replace_master(away)
+        shutil.rmtree(cluster.directory / lost)
+        back = cluster.replace_master(lost)
     else:
-        cluster.restart(away)
-    wait_until(lambda: rows(away), lambda seen: seen == expected, timeout_s=60)
+        cluster.restart(back := lost)
+    wait_until(lambda: rows(back), lambda seen: seen == expected, timeout_s=60)
     for name in (leader, third, "h1"):
         cluster.kill(name)
-    assert rows(away) == expected
+    assert rows(back) == expected
 
 
 def refused(what: Callable[[], object]) -> str:
