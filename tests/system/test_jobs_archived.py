@@ -132,7 +132,7 @@ def test_forgotten_jobs_are_found_whoever_leads_and_whatever_becomes_of_a_file(
 def test_a_master_that_has_missed_rows_of_every_kind_answers_alone(
     fresh_cluster: Callable[..., LocalCluster], wait_until: WaitUntil, disk: str
 ) -> None:
-    cluster = fresh_cluster(masters=3, agents=1, settings={"history_jobs": 1, "snapshot_every_entries": 20})
+    cluster = fresh_cluster(masters=3, agents=1, settings={"history_jobs": 1, "snapshot_every_entries": 100})
     leader = cluster.leader()
     lost, third = sorted({"m1", "m2", "m3"} - {leader})
     # A snapshot has the latest entries of the audit log, so this one stands for those that are older.
@@ -149,6 +149,8 @@ def test_a_master_that_has_missed_rows_of_every_kind_answers_alone(
         for _ in range(12):
             client.command(["true"]).wait(60)
         wait_until(lambda: [view.id for view in client.jobs()], lambda seen: len(seen) <= 1)
+        for _ in range(1_200):  # The log keeps 1,000 entries behind a snapshot, and must not bring the jobs back.
+            client.undrain_host("h1")
 
     def rows(master: str) -> dict[str, Any]:
         def get(path: str) -> Any:
