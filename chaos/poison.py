@@ -14,6 +14,7 @@ from depalma.consensus.envelope import unpack
 from depalma.consensus.journal import EntryRecord, read_group
 from depalma.master.state import commands
 from depalma.master.state.commands import LogCommandRejected
+from depalma.master.state.invariants import check_invariants
 from depalma.master.state.machine import ClusterStateMachine, UnknownLogCommand, digest_of
 
 #: rare inputs for a decoder: empty, extreme values, deep nesting, a length without data
@@ -113,7 +114,7 @@ def fuzz(
             found.applied += 1
     if one.state_hash != two.state_hash or digest_of(one.state) != digest_of(two.state):
         found.broken.append("two machines that were given the same bytes differ")
-    one.state.check_invariants()
+    check_invariants(one.state)
     return found
 
 

@@ -16,7 +16,7 @@ from depalma.model.data.job_paths import HostCwd, OutsideImage, SlurmScript, Sub
 from depalma.model.machines.gpu_fractions import normal
 from depalma.model.options import Option, options_of
 from depalma.model.software.images import Image
-from depalma.model.submission.sources import SourceGroup
+from depalma.model.submission.sources import SourceGroup, source_jobs
 
 #: Payloads and results up to this size are sent in the log; larger ones go beside it, as blobs.
 INLINE_LIMIT_BYTES = 4096
@@ -654,3 +654,11 @@ _SLOT_PARTS = 64
 def slots_of(cpus: float) -> float:
     """Returns how many slots a task that asks for `cpus` takes: the same number, rounded up to a 64th."""
     return max(1, ceil(cpus * _SLOT_PARTS)) / _SLOT_PARTS
+
+
+def jobs_read_by(spec: JobSpec) -> set[int]:
+    """Returns the jobs whose results a job gets. Its user must be allowed to read them, and they are kept for it."""
+    with_files = {one.job for one in spec.after if (one.files or one.checkpoint or one.gives_tasks) and one.job > 0}
+    if spec.each_file is not None and spec.arguments is None:  # Its tasks have yet to be paired with theirs.
+        with_files.update(one.job for one in spec.after if one.each and one.job > 0)
+    return source_jobs(spec.sources) | with_files

@@ -39,6 +39,7 @@ from depalma.master.backup.worker_process import CopyRequest, Outcome, SaveReque
 from depalma.master.daemon import Master
 from depalma.master.state.commands import AddUser, CancelJobs, ForgetJobs, RevokeHost, RevokeTokens
 from depalma.master.state.commands.base import Origin
+from depalma.master.state.invariants import check_invariants
 from depalma.model import Payload
 from tests.support.one_master import COMMAND, eventually, running_master, submit
 
@@ -109,7 +110,7 @@ async def restored(source: Path, directory: Path, master_id: str = "m1") -> Asyn
     await master.start()
     try:
         await eventually(lambda: master.leading)
-        master.state.check_invariants()
+        check_invariants(master.state)
         yield master, "\n".join(said)
     finally:
         await master.stop()

@@ -16,6 +16,7 @@ import pytest
 from depalma.master.daemon import Disposal, Master
 from depalma.master.leader.dry_run import trial_in_steps
 from depalma.master.state import commands as c
+from depalma.master.state.invariants import check_invariants
 from depalma.master.state.jobs import Job
 from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import MAX_TASKS, Load
@@ -147,7 +148,7 @@ async def test_a_long_dry_run_is_seen_by_nobody_and_leaves_nothing_when_cancelle
         assert (await submitted).value == (1,)
         assert (await read)["jobs"] == []
         await snapshot
-        master.state.check_invariants()
+        check_invariants(master.state)
 
 
 async def test_outcomes_of_a_forgotten_job_are_freed_gradually_once_nobody_reads_it() -> None:

@@ -17,6 +17,7 @@ import msgspec
 from depalma import items
 from depalma.consensus.errors import NotLeader
 from depalma.master.state import commands as c
+from depalma.master.state.invariants import check_invariants
 from depalma.master.state.machine import ClusterStateMachine, digest_of
 from depalma.master.state.queries.views import job_view
 from depalma.model import JobSpec, Payload
@@ -113,7 +114,7 @@ class JobLoad:
         digests = set()
         for node in self.cluster.nodes.values():
             assert node.machine is not None
-            node.machine.state.check_invariants()
+            check_invariants(node.machine.state)
             digests.add(digest_of(node.machine.state))
         if len(digests) != 1:
             raise Violation(f"I8: equal hashes of commands, but different states: {sorted(digests)}")

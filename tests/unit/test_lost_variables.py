@@ -10,6 +10,7 @@ from depalma.master.backup.secrets_removal import without_variables
 from depalma.master.backup.snapshot_inspection import load
 from depalma.master.state import commands as c
 from depalma.master.state.handlers.validation import spec_problem
+from depalma.master.state.invariants import check_invariants
 from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import JobSpec
 
@@ -26,7 +27,7 @@ def test_only_the_names_stay(tmp_path: Path) -> None:
         (tmp_path / "saved").write_bytes(without_variables(file).read())
 
     restored = load(tmp_path / "saved").machine
-    restored.state.check_invariants()
+    check_invariants(restored.state)
     assert b"hunter2" not in b"".join(restored.snapshot())
     for holder in (restored.state.jobs[1], restored.state.schedules["nightly"]):
         assert "(KEY0, KEY1, KEY2 and 2 more)" in spec_problem(holder.spec).message

@@ -30,9 +30,10 @@ from depalma.master.state.hosts import Host
 from depalma.master.state.jobs import Job
 from depalma.model import JobSpec
 from depalma.model.attempts.ports import ALL_USERS
+from depalma.model.jobs import jobs_read_by
 from depalma.model.protocols.http_headers import LOGIN_HEADER
 from depalma.model.submission.job_changes import JobChanges
-from depalma.model.submission.sources import jobs_read_by, source_jobs
+from depalma.model.submission.sources import source_jobs
 from depalma.model.text.names import normalised
 
 _NO_CHANGES = JobChanges()

@@ -28,7 +28,7 @@ from depalma.master.state.queries.lasting_jobs import (
 from depalma.master.state.queue.quotas import Holder
 from depalma.master.state.snapshot.new_cluster import blobs_of_data_sets
 from depalma.model import JobSpec
-from depalma.model.submission.sources import jobs_read_by
+from depalma.model.jobs import jobs_read_by
 from depalma.model.text.amounts import size_text
 
 _ADVICE = "release a job with: depalmactl set JOB --no-keep"

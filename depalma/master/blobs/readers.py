@@ -26,8 +26,8 @@ from depalma.master.state.snapshot.new_cluster import blobs_of_code
 from depalma.model.data.attachments import MOST_DIGESTS
 from depalma.model.data.data_sets import readers_of
 from depalma.model.data.digests import is_chunked
+from depalma.model.jobs import jobs_read_by
 from depalma.model.software.environments import digest_of
-from depalma.model.submission.sources import jobs_read_by
 
 log = logging.getLogger(__name__)
 

@@ -6,16 +6,12 @@ copied and freed in one go. Their logs must give that state, so only since 0.4 d
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.completions import reason_for
+from depalma.master.state.jobs import Job
 from depalma.master.state.unmet_needs import UnmetNeed
 from depalma.model import AttemptRef
 from depalma.upgrades.task_sentences import need_in
-
-if TYPE_CHECKING:
-    from depalma.master.state.cluster_state import ClusterState
-    from depalma.master.state.jobs import Job
 
 _EVENTS_PER_RECORD = 100_000
 

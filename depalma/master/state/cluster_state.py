@@ -9,15 +9,12 @@ from msgspec import Struct, field
 from depalma.master.state.audit import KEEP_ENTRIES, AuditEntry
 from depalma.master.state.commands.base import Origin
 from depalma.master.state.event_log import Detail, EventLog
-from depalma.master.state.handlers.timers import Timers
 from depalma.master.state.host_trust import Invitation
 from depalma.master.state.hosts import Host
-from depalma.master.state.invariants import check
 from depalma.master.state.jobs import Job
 from depalma.master.state.missing_outputs import fail_if_without_outputs
 from depalma.master.state.outbox import Webhooks
 from depalma.master.state.queue.concurrency_limits import ConcurrencyLimits
-from depalma.master.state.queue.dependencies import Dependents, follow
 from depalma.master.state.queue.host_index import HostIndex
 from depalma.master.state.queue.memory_ranges import follow_queued_tasks
 from depalma.master.state.queue.nested_jobs import NestedJobs
@@ -25,14 +22,16 @@ from depalma.master.state.queue.quotas import Quotas
 from depalma.master.state.queue.ready_jobs import ReadyJobs
 from depalma.master.state.queue.resource_requests import ResourceRequest
 from depalma.master.state.queue.storage_holds import follow_holds
+from depalma.master.state.queue.timers import Timers
 from depalma.master.state.queue.user_shares import FairShares, UserUsage
+from depalma.master.state.queue.waiters import Dependents
 from depalma.master.state.request_dedup import RequestDedup
 from depalma.master.state.schedule import Schedule
-from depalma.master.state.steps import Steps, at_once
+from depalma.master.state.steps import Steps
 from depalma.master.state.task_states import FAILED
 from depalma.master.state.unmet_needs import UnmetNeed
 from depalma.master.state.users import SignIn, Users
-from depalma.model import JobSpec, MasterAddress
+from depalma.model import AttemptRef, JobSpec, MasterAddress
 from depalma.model.data.checkpoints import Restore
 from depalma.model.data.data_sets import DataSet
 from depalma.model.data.storage_holds import StorageHold
@@ -199,22 +198,6 @@ class ClusterState:
             detail = {"by": by, "reason": reason, "cancelled": waited, "running": len(job.running)}
         self.events.add("job.cancelled", at, job=job.id, detail=detail)
 
-    def settle(self, job: Job, at: float) -> None:
-        """Updates all that derives from a job after a change: its end, the indexes, and the jobs that wait for it.
-
-        This cannot pause. If tasks or the job may have ended, use `settle_in_steps`.
-        """
-        self.settle_alone(job, at)
-        if job.id in self.dependents:
-            at_once(follow(self, job, at))
-
-    def settle_in_steps(self, job: Job, at: float) -> Steps[None]:
-        """Settles a changed job and its dependents in steps, since one end may release or cancel any number
-        of tasks."""
-        self.settle_alone(job, at)
-        if job.id in self.dependents:
-            yield from follow(self, job, at)
-
     def settle_alone(self, job: Job, at: float) -> None:
         """Ends a changed job if no task is left, and updates its counts and indexes. Leaves its dependents alone."""
         if job.cancelled:
@@ -223,7 +206,7 @@ class ClusterState:
             if job.unmet:
                 self.dependents.drop(job)
         if not job.open and job.finished_at is None and job.done.ended == len(job.states) and not job.waits:
-            if ref := fail_if_without_outputs(self, job):
+            if ref := self.require_outputs(job):
                 self.events.add("task.finished", at, refs=(ref,), words=bytes([FAILED]))
             job.end(at)
             if job.unmet:
@@ -237,6 +220,10 @@ class ClusterState:
         self.ready.refresh(job, at)
         self.nested.refresh(job)
         self.changes.jobs.add(job.id)
+
+    def require_outputs(self, job: Job) -> AttemptRef | None:
+        """Fails one task of a job that is about to succeed without any named output, and returns its attempt."""
+        return None if self.replays_before(8) else fail_if_without_outputs(job)  # Old rule: such a job succeeds.
 
     def count(self, job: Job, at: float) -> None:
         """Charges the change in the job's number of tasks on hosts to its user's share, and to limits and quotas."""
@@ -299,7 +286,3 @@ class ClusterState:
         """Records `at` as the time of the cluster's founding, if no master or host has been recorded before."""
         if not (self.founded_at or self.masters or self.hosts or self.term or self.restore):
             self.founded_at = at
-
-    def check_invariants(self) -> None:
-        """Checks every rule that ties the parts together. Errors: BrokenInvariant that names what does not fit."""
-        check(self)

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections import Counter
 from itertools import islice
 from math import inf
-from typing import TYPE_CHECKING
 
+from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.hosts import Host
 from depalma.master.state.jobs import Attempt, Job
 from depalma.master.state.queue.concurrency_limits import Gate, tags_of
@@ -21,13 +21,9 @@ from depalma.master.state.queue.quotas import Quotas
 from depalma.master.state.queue.ready_jobs import JobClass, JobQueue
 from depalma.master.state.queue.resource_requests import GPUS, ResourceRequest, held
 from depalma.master.state.queue.storage_holds import hold_of, resuming_positions
-from depalma.master.state.schedule import check_schedules
 from depalma.master.state.task_states import ASSIGNED, BLOCKED, FINAL_CODES, QUEUED, RUNNING, WORDS
 from depalma.model import AttemptRef
 from depalma.model.machines.gpu_fractions import WHOLE
-
-if TYPE_CHECKING:
-    from depalma.master.state.cluster_state import ClusterState
 
 FULL_CHECK_TASKS = 5000
 _CHECKED_RECORDS = 1000
@@ -37,7 +33,7 @@ class BrokenInvariant(AssertionError):
     """The state contradicts itself; the message names the rule and the job or host."""
 
 
-def check(state: ClusterState) -> None:
+def check_invariants(state: ClusterState) -> None:
     """Checks everything. Errors: BrokenInvariant."""
     live: dict[str, dict[AttemptRef, Attempt]] = {name: {} for name in state.hosts}
     ready = 0
@@ -52,7 +48,7 @@ def check(state: ClusterState) -> None:
     _check_ready(state, ready)
     _check_counts(state)
     check_dependencies(state, _must)
-    check_schedules(state, _must)
+    _check_schedules(state)
     for name, data_set in state.data_sets.items():
         _must(name == data_set.name and data_set.version > 0, f"data set {name} has another name, or no version")
     back = state.removed.intersection(state.hosts)
@@ -319,3 +315,12 @@ def _check_webhooks(state: ClusterState) -> None:
             _must(len(entry.numbers) in (0, len(entry.record.refs)), f"webhook {name}: numbers of {entry.first}")
             last = entry.first + entry.record.count - 1
         _must(last <= webhook.last, f"webhook {name}: {last} is kept, the last is {webhook.last}")
+
+
+def _check_schedules(state: ClusterState) -> None:
+    """Checks the invariants of all schedules."""
+    for name, schedule in state.schedules.items():
+        _must(schedule.name == name, f"schedule {name}: its name is {schedule.name}")
+        _must(schedule.last_at is None or schedule.last_at < schedule.next_at, f"schedule {name}: goes back in time")
+        _must(schedule.last_job < state.next_job, f"schedule {name}: job {schedule.last_job} is not there yet")
+        _must((schedule.runs > 0) == (schedule.last_job > 0), f"schedule {name}: {schedule.runs} runs")

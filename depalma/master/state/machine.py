@@ -29,10 +29,10 @@ from depalma.master.state.commands import AnyLogCommand, Applied, AssignOutcome,
 from depalma.master.state.commands.base import Origin
 from depalma.master.state.handlers.table import HANDLERS, Outcome
 from depalma.master.state.handlers.validation import common_problem
-from depalma.master.state.outbox import collect
 from depalma.master.state.request_dedup import ForgottenAnswer
 from depalma.master.state.snapshot import codec, new_cluster
 from depalma.master.state.steps import Steps, at_once
+from depalma.master.state.webhook_events import collect
 from depalma.model.machines.releases import RELEASE, release_name
 from depalma.upgrades import log_entries
 

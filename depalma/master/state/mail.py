@@ -7,15 +7,12 @@ tasks) that have begun and not ended: a short task is heard of only at its end, 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
+from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.event_log import Detail, EventRecord
 from depalma.master.state.jobs import Job
 from depalma.model.submission.mail import MAIL_WEBHOOK, types_of
 from depalma.model.task_states import DONE_STATES
-
-if TYPE_CHECKING:
-    from depalma.master.state.cluster_state import ClusterState
 
 _KINDS = frozenset({"task.started", "task.finished", "task.lost", "task.requeued", "job.retried", "job.finished"})
 #: In place of a task's index.

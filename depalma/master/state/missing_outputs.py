@@ -6,14 +6,9 @@ the job, since all who explain or await a job go by its tasks. Failing them all 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from depalma.master.state.jobs import Job
 from depalma.master.state.task_states import DONE_CODES, SUCCEEDED
 from depalma.model import AttemptRef
-
-if TYPE_CHECKING:
-    from depalma.master.state.cluster_state import ClusterState
-    from depalma.master.state.jobs import Job
 
 NO_OUTPUTS = "no_outputs"
 
@@ -27,13 +22,11 @@ def names_outputs(job: Job) -> bool:
     return spec.outputs not in ((), ("**",)) and not (spec.kind == "function" and spec.open)
 
 
-def fail_if_without_outputs(state: ClusterState, job: Job) -> AttemptRef | None:
+def fail_if_without_outputs(job: Job) -> AttemptRef | None:
     """Fails one task of a job that is about to succeed without any named output, and returns its attempt."""
     if job.done.has_outputs or not names_outputs(job) or job.open or job.cancelled or job.is_final:
         return None
     if not job.tally[SUCCEEDED] or sum(job.tally[code] for code in DONE_CODES) < job.total:
-        return None
-    if state.replays_before(8):  # Old rule: such a job succeeds.
         return None
     # If the last task has ended with this very command, nobody has seen it succeed.
     last = job.finished_order[-1]

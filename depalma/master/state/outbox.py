@@ -9,22 +9,14 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
 from depalma.master.state.event_log import EventRecord, from_place
 from depalma.master.state.jobs import Job
-from depalma.master.state.mail import collect_mail
-from depalma.master.state.steps import Steps
 from depalma.model import EventView
-from depalma.model.submission.mail import MAIL_WEBHOOK
-
-if TYPE_CHECKING:
-    from depalma.master.state.cluster_state import ClusterState
-
 
 #: Events about webhooks go to none: two targets that fail would tell each other so for ever.
 OWN_KINDS = "webhook."
@@ -105,7 +97,7 @@ def _open(entry: Outgoing, last_id: int) -> Iterator[tuple[int, EventView]]:
         yield entry.first + place, entry.record.event(place, number)
 
 
-class _Routes:
+class Routes:
     """An index of the webhooks that want one kind of event. Each is filed under the most selective part of its filter,
     so that an event is not compared with every webhook.
     """
@@ -156,7 +148,7 @@ class Webhooks:
     def __init__(self) -> None:
         self.by_name: dict[str, Webhook] = {}
         self.outboxes: dict[str, WebhookOutbox] = {}
-        self._routes: dict[str, _Routes] = {}  #: derived, by kind of event
+        self._routes: dict[str, Routes] = {}  #: derived, by kind of event
 
     def add(self, webhook: Webhook) -> None:
         """Adds a webhook with an empty outbox."""
@@ -173,12 +165,12 @@ class Webhooks:
         """Invalidates the cached routes. Call it after a webhook's filter has changed."""
         self._routes.clear()
 
-    def routes(self, kind: str) -> _Routes:
+    def routes(self, kind: str) -> Routes:
         """Returns the index of the webhooks that subscribe to a kind of event, building it on first use."""
         found = self._routes.get(kind)
         if found is None:
             wanting = [each for each in self.by_name.values() if any(matches(pattern, kind) for pattern in each.kinds)]
-            found = self._routes[kind] = _Routes(wanting)
+            found = self._routes[kind] = Routes(wanting)
         return found
 
     def oldest(self, name: str) -> int:
@@ -219,62 +211,3 @@ def matches(pattern: str, kind: str) -> bool:
     if kind.startswith(OWN_KINDS):
         return False
     return pattern in ("*", kind) or (pattern.endswith(".*") and kind.startswith(pattern[:-1]))
-
-
-def collect(state: ClusterState) -> Steps[None]:
-    """Puts the events of the log command that was just applied into the outboxes of the webhooks that want them."""
-    fresh = state.events.fresh
-    if not fresh:
-        return
-    state.events.fresh = []
-    fresh.reverse()
-    while fresh:
-        yield
-        record = fresh.pop()  # one by one, so that millions of events are not freed in one step
-        if MAIL_WEBHOOK in state.webhooks.by_name:
-            collect_mail(state, record)
-        routes = state.webhooks.routes(record.kind)
-        for name in routes.unfiltered:
-            _put(state, name, record)
-        if not routes.filtered:
-            continue
-        if any(job != record.refs[0][0] for job, _, _ in record.refs):
-            _put_some(state, routes, record)
-        else:
-            for name in _wanting(state, routes, record.refs[0][0] if record.refs else record.job):
-                _put(state, name, record)
-
-
-def _put_some(state: ClusterState, routes: _Routes, record: EventRecord) -> None:
-    """Splits a record with tasks of several jobs, so that each filtered webhook gets only the events that it wants."""
-    wanting: dict[int, Sequence[str]] = {}
-    places: dict[str, list[int]] = {}
-    for place, (job, _, _) in enumerate(record.refs):
-        names = wanting.get(job)
-        if names is None:
-            names = wanting[job] = _wanting(state, routes, job)
-        for name in names:
-            places.setdefault(name, []).append(place)
-    for name, chosen in places.items():
-        if len(chosen) == len(record.refs):
-            _put(state, name, record)
-        else:
-            _put(state, name, record.only(chosen), tuple(record.first + place for place in chosen))
-
-
-def _wanting(state: ClusterState, routes: _Routes, job_id: int) -> Sequence[str]:
-    """Returns the names of the filtered webhooks among `routes` that want the events of a job."""
-    job = state.jobs.get(job_id)
-    if job is None:
-        return ()
-    found = routes.candidates(job)
-    if not found:
-        return ()
-    by_name = state.webhooks.by_name
-    return [name for name in found if by_name[name].wants(job)]
-
-
-def _put(state: ClusterState, name: str, record: EventRecord, numbers: tuple[int, ...] = ()) -> None:
-    """Adds events to a webhook's outbox, and marks the webhook as changed, so that the leader delivers them."""
-    state.webhooks.put(name, record, numbers)
-    state.changes.webhooks.add(name)

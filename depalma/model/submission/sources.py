@@ -7,12 +7,8 @@ that key stands for.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from msgspec import Struct
-
-if TYPE_CHECKING:
-    from depalma.model.jobs import JobSpec
 
 #: Most sources in one submission, which has to fit into a log entry.
 MAX_SOURCES = 100_000
@@ -39,11 +35,3 @@ class SourceGroup(Struct, frozen=True, array_like=True, gc=False):
 def source_jobs(groups: Iterable[SourceGroup]) -> set[int]:
     """Returns the jobs of these sources, without those of the same submission."""
     return {source.job for group in groups for source in group.sources if source.job > 0}
-
-
-def jobs_read_by(spec: JobSpec) -> set[int]:
-    """Returns the jobs whose results a job gets. Its user must be allowed to read them, and they are kept for it."""
-    with_files = {one.job for one in spec.after if (one.files or one.checkpoint or one.gives_tasks) and one.job > 0}
-    if spec.each_file is not None and spec.arguments is None:  # Its tasks have yet to be paired with theirs.
-        with_files.update(one.job for one in spec.after if one.each and one.job > 0)
-    return source_jobs(spec.sources) | with_files

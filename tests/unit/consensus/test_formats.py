@@ -17,6 +17,7 @@ from depalma.consensus.disk import FileDisk
 from depalma.consensus.settings import Member, ReplicaSettings
 from depalma.consensus.snapshot_format import SnapshotReader
 from depalma.consensus.snapshotter import InlineSnapshots
+from depalma.master.state.invariants import check_invariants
 from depalma.master.state.machine import ClusterStateMachine
 from depalma.master.state.snapshot import codec
 from depalma.testing.clock import ManualClock
@@ -63,7 +64,7 @@ def test_journal_and_snapshot_of_an_earlier_release_give_the_same_state(tmp_path
 
     core, machine = replica(tmp_path / "m1")
     state = machine.state
-    state.check_invariants()
+    check_invariants(state)
 
     assert machine.state_hash == expected["state_hash"]
     assert core.applied_index == expected["applied_index"]

@@ -6,6 +6,7 @@ from depalma import __version__
 from depalma.master.leader.dry_run import trial
 from depalma.master.scheduler.dispatcher import HostOffer
 from depalma.master.state import commands as c
+from depalma.master.state.invariants import check_invariants
 from depalma.master.state.machine import ClusterStateMachine, digest_of
 from depalma.model import HostFacts, JobSpec
 from depalma.model.api.cluster_views import TrialView
@@ -39,7 +40,7 @@ class Lab:
         view = trial(state, rooms, {}, JobSpec(kind="command", argv=("x",), **spec), 20.0)  # type: ignore[arg-type]
         assert digest_of(state) == before
         assert state.shares.next_number == numbers
-        state.check_invariants()
+        check_invariants(state)
         return view
 
 

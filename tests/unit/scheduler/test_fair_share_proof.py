@@ -15,6 +15,7 @@ import pytest
 
 from depalma.master.scheduler.dispatcher import HostOffer, plan
 from depalma.master.state import commands as c
+from depalma.master.state.invariants import check_invariants
 from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import HostFacts, JobSpec, Report
 
@@ -65,7 +66,7 @@ class Cluster:
         """Another replica leads: it has what snapshot and log brought it, and nothing else."""
         machine = ClusterStateMachine()
         machine.restore(list(self.machine.snapshot()))
-        machine.state.check_invariants()
+        check_invariants(machine.state)
         assert list(machine.snapshot()) == list(self.machine.snapshot())
         self.machine = machine
 

@@ -13,6 +13,7 @@ from depalma.master.leader.dry_run import trial
 from depalma.master.scheduler.dispatcher import HostOffer, parts, plan
 from depalma.master.scheduler.forecast import CapacityTimeline, Forecaster, level
 from depalma.master.state import commands as c
+from depalma.master.state.invariants import check_invariants
 from depalma.master.state.machine import ClusterStateMachine, digest_of
 from depalma.model import Dependency, HostFacts, JobSpec, Report
 from depalma.model.api.cluster_views import TrialView
@@ -78,7 +79,7 @@ class Lab:
         before = digest_of(state)
         view = trial(state, self.rooms, self.known, JobSpec(kind="command", argv=("x",), **spec), self.now)  # type: ignore[arg-type]
         assert digest_of(state) == before
-        state.check_invariants()
+        check_invariants(state)
         return view
 
     def begins(self, **spec: object) -> float:

@@ -13,6 +13,7 @@ from depalma import __version__, items
 from depalma.master.scheduler.dispatcher import Assignment, HostOffer, parts, plan
 from depalma.master.state import commands as c
 from depalma.master.state.hosts import Host
+from depalma.master.state.invariants import check_invariants
 from depalma.master.state.jobs import Job
 from depalma.master.state.machine import ClusterStateMachine, digest_of
 from depalma.master.state.queries.events import KINDS, events_after
@@ -88,7 +89,7 @@ class Bench:
         self.log.append(data)
         assert self.twin.apply(data, version + 1) == outcome
         assert self.twin.state_hash == self.machine.state_hash
-        self.state.check_invariants()
+        check_invariants(self.state)
         assert self.state.version == version + 1
         if isinstance(outcome, c.LogCommandRejected):
             assert digest_of(self.state, version=False) == before, f"refused, yet changed: {outcome}"
@@ -163,7 +164,7 @@ class Bench:
         data = list(self.machine.snapshot())
         restored = ClusterStateMachine()
         restored.restore(data)
-        restored.state.check_invariants()
+        check_invariants(restored.state)
         assert list(restored.snapshot()) == data
         assert digest_of(restored.state) == digest_of(self.state)
         assert restored.state_hash == self.machine.state_hash

@@ -12,6 +12,7 @@ import pytest
 from depalma.master.scheduler.dispatcher import HostOffer, plan_in_steps
 from depalma.master.state import commands as c
 from depalma.master.state import completions, steps
+from depalma.master.state.invariants import check_invariants
 from depalma.master.state.machine import ClusterStateMachine
 from depalma.master.state.queries.events import events_after
 from depalma.master.state.queries.views import job_view, task_views
@@ -41,7 +42,7 @@ class Lines:
             except StopIteration:
                 break
             answer = self._apply(what, c.encode(command)).value
-        self._machine.state.check_invariants()
+        check_invariants(self._machine.state)
         return self
 
     def _trace(self, frame, event, argument):

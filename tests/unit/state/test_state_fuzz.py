@@ -13,6 +13,7 @@ import msgspec
 import pytest
 
 from depalma.master.state import commands, job_tasks
+from depalma.master.state.invariants import check_invariants
 from depalma.master.state.machine import ClusterStateMachine, UnknownLogCommand, digest_of
 from depalma.master.state.snapshot.new_cluster import blobs_of_job
 from depalma.master.state.task_states import QUEUED
@@ -99,7 +100,7 @@ def test_damaged_bytes_are_refused_alike(make_bench, make_fuzzer):
             continue
         assert two.apply(data, 1) == outcome
         refused += isinstance(outcome, commands.LogCommandRejected) and outcome.code == "bad_command"
-        one.state.check_invariants()
+        check_invariants(one.state)
 
     assert one.state_hash == two.state_hash
     assert digest_of(one.state) == digest_of(two.state)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from depalma.master.state import commands as c
+from depalma.master.state.invariants import check_invariants
 from depalma.master.state.queries.placement_reasons import explain
 
 
@@ -276,7 +277,7 @@ def test_a_cluster_that_begins_anew_has_done_with_removals(bench):
     drain(bench, "h2")
     for machine in (bench.machine, bench.twin):
         assert machine.begin_anew("restored") == 4
-    bench.state.check_invariants()
+    check_invariants(bench.state)
 
     assert list(bench.state.hosts) == ["h2"]
     assert bench.state.hosts["h2"].shown_state == "lost"

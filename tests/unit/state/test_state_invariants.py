@@ -8,7 +8,7 @@ import pytest
 
 from depalma.master.state import commands as c
 from depalma.master.state.attempt_history import AttemptHistory
-from depalma.master.state.invariants import BrokenInvariant
+from depalma.master.state.invariants import BrokenInvariant, check_invariants
 from depalma.master.state.job_record import GangRun
 from depalma.master.state.queue.gangs import check_gangs
 from depalma.master.state.task_states import FAILED, QUEUED, RUNNING, SUCCEEDED
@@ -38,7 +38,7 @@ def parts(make_bench):
     bench.finish((1, 1, 1), (3, 0, 1))
     bench.finish((1, 2, 1), outcome="failed")
     bench.ok(c.AddCode("", "pkg", "module", "a" * 64, 1, "ann", bench.tick()))
-    bench.state.check_invariants()
+    check_invariants(bench.state)
     return Parts(bench.state, job, queued, ended, host)
 
 
@@ -140,4 +140,4 @@ def test_damage_is_found(parts, damage):
     DAMAGES[damage](parts)
 
     with pytest.raises(BrokenInvariant):
-        parts.state.check_invariants()
+        check_invariants(parts.state)

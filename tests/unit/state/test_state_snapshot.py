@@ -11,6 +11,7 @@ import pytest
 
 from depalma import items
 from depalma.master.state import commands as c
+from depalma.master.state.invariants import check_invariants
 from depalma.master.state.machine import ClusterStateMachine, digest_of
 from depalma.master.state.snapshot import codec
 from depalma.master.state.snapshot.codec import FORMAT, BadSnapshot
@@ -140,7 +141,7 @@ def test_a_snapshot_of_format_1_stays_readable():
     machine = ClusterStateMachine()
     machine.restore([b64decode(FORMAT_1.read_text())])
     state = machine.state
-    state.check_invariants()
+    check_invariants(state)
 
     assert state.version == 24
     assert machine.state_hash == "cf52f85176ba5fcd0f3ac35c60dca642"
@@ -161,7 +162,7 @@ def test_the_first_snapshots_of_format_2_stay_readable():
     machine = ClusterStateMachine()
     machine.restore(msgspec.msgpack.decode(b64decode(FORMAT_2.read_text())))
     state = machine.state
-    state.check_invariants()
+    check_invariants(state)
 
     assert machine.state_hash == "196999bea91db38ce87d0a68207538b8"
     assert {host.name: host.shown_state for host in state.hosts.values()} == {"h1": "up", "h2": "lost"}
@@ -181,7 +182,7 @@ def test_a_snapshot_from_before_hosts_could_lag_is_read():
     machine = ClusterStateMachine()
     machine.restore(msgspec.msgpack.decode(b64decode(FORMAT_2_CODE.read_text())))
     state = machine.state
-    state.check_invariants()
+    check_invariants(state)
 
     assert (state.version, machine.state_hash) == (10, "4de14d4f4ec49de9066e40e7d964b707")
     assert state.tree_digest(3) == "ade8f3aab600d95a6065196f4091c3d8fb1b272c799e7adeb0613962d9af56c6"

@@ -7,6 +7,7 @@ import pytest
 
 from depalma.master.state import commands as c
 from depalma.master.state.handlers.webhooks import MAX_WEBHOOKS
+from depalma.master.state.invariants import check_invariants
 from depalma.master.state.machine import ClusterStateMachine
 from depalma.master.state.outbox import matches
 from depalma.master.state.snapshot import codec, new_cluster
@@ -378,7 +379,7 @@ def test_a_cluster_that_begins_anew_skips_ids(bench):
     before = bench.state.webhooks.by_name["w"].last
     for machine in (bench.machine, bench.twin):
         machine.begin_anew("restored")
-    bench.state.check_invariants()
+    check_invariants(bench.state)
 
     after = sent(bench, after=before)
     assert [event.kind for _, event in after] == ["cluster.restored", "host.lost", "task.requeued"]

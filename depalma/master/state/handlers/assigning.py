@@ -24,6 +24,7 @@ from depalma.master.state.handlers.table import handler
 from depalma.master.state.hosts import Host
 from depalma.master.state.job_record import GangRun
 from depalma.master.state.jobs import Attempt, Job
+from depalma.master.state.queue.dependencies import settle
 from depalma.master.state.queue.eligibility import SOFTWARE, misfit
 from depalma.master.state.queue.gangs import gang_of, members
 from depalma.master.state.queue.gpus import without
@@ -133,7 +134,7 @@ def _assign_all(
         touched[job_id] = job
         accepted.append(ref)
     for job in touched.values():
-        state.settle(job, at)
+        settle(state, job, at)
     return tuple(accepted), tuple(refused)
 
 
@@ -206,7 +207,7 @@ def _assign_gang(state: ClusterState, command: AssignGang) -> Applied | LogComma
         state.changes.hosts.add(name)
     hosts = {ref[1]: name for name, _, given in command.parts for ref in given}
     job.gangs[gang_of(job, refs[0][1])] = GangRun(tuple(hosts[index] for index in sorted(hosts)), len(refs))
-    state.settle(job, at)
+    settle(state, job, at)
     return Applied(AssignOutcome(tuple(refs), fence), state.version)
 
 

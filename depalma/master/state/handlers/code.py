@@ -16,6 +16,7 @@ from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_digest, bad_field, code_name_problem, range_problem
 from depalma.master.state.hosts import KEEP_ACKNOWLEDGEMENTS, KEEP_RUNS, CodeLag, CodeRun, Host
 from depalma.master.state.job_tasks import MAX_ERROR
+from depalma.master.state.queue.dependencies import settle_in_steps
 from depalma.master.state.steps import Steps, batches
 from depalma.master.state.task_states import FAILED, QUEUED
 from depalma.model.software.code_tree import (
@@ -291,5 +292,5 @@ def fail_queued_tasks(state: ClusterState, command: FailQueuedTasks) -> Steps[Ap
             refs = tuple((job.id, job.first + position, 0) for position in positions)
             state.events.add("task.finished", command.at, refs=refs, words=bytes([FAILED]) * len(refs))
             yield
-        yield from state.settle_in_steps(job, command.at)
+        yield from settle_in_steps(state, job, command.at)
     return Applied(None, state.version)

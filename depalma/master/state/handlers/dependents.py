@@ -15,7 +15,7 @@ from depalma.master.state.handlers.job_control import retry_jobs
 from depalma.master.state.handlers.table import handler
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue import sources as task_sources
-from depalma.master.state.queue.dependencies import watch
+from depalma.master.state.queue.dependencies import settle_in_steps, watch
 from depalma.master.state.steps import Steps, batches
 from depalma.master.state.task_states import CANCELLED
 from depalma.master.state.unmet_needs import UnmetNeed
@@ -88,7 +88,7 @@ def _bring_back(state: ClusterState, retried: Iterable[int], command: RetryJobs)
         yield from watch(state, job, at)
         for number in range(len(job.sources.groups) if job.sources else 0):
             yield from task_sources.watch(state, job, number, at)
-        yield from state.settle_in_steps(job, at)
+        yield from settle_in_steps(state, job, at)
         yield
     return [job_id for job_id in tasks if not state.jobs[job_id].is_final]
 

@@ -25,8 +25,8 @@ from depalma.master.state.handlers.table import handler
 from depalma.master.state.hosts import Host
 from depalma.master.state.job_record import GangRun
 from depalma.master.state.jobs import Attempt, Job
-from depalma.master.state.missing_outputs import fail_if_without_outputs
 from depalma.master.state.queue import memory_ranges
+from depalma.master.state.queue.dependencies import settle_in_steps
 from depalma.master.state.queue.gangs import gang_of, members
 from depalma.master.state.steps import Steps
 from depalma.master.state.task_states import (
@@ -106,7 +106,7 @@ class _Endings:
         if self.back:
             add("task.requeued", at, host=name, refs=tuple(self.back), words=bytes(self.back_words), detail=detail)
         for job in self.touched.values():
-            yield from state.settle_in_steps(job, at)
+            yield from settle_in_steps(state, job, at)
             yield
         if self.touched:
             state.settle_host(host, at)
@@ -158,7 +158,7 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | L
                 checkpoints.settle(job, report.task, SUCCEEDED)
             ended.append(ref)
             # Settling the job would fail the task too, but only after the event of its success.
-            words.append(FAILED if job.spec.outputs and fail_if_without_outputs(state, job) else SUCCEEDED)
+            words.append(FAILED if job.spec.outputs and state.require_outputs(job) else SUCCEEDED)
         else:
             if job.gangs and not state.replays_before(6):  # Old rule: each member checks its own outputs.
                 report = gang_files.with_earlier_loss(job, gang_files.check_outputs(job, report))

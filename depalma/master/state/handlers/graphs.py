@@ -13,7 +13,7 @@ from depalma.master.state.handlers.readers import readers_problem
 from depalma.master.state.handlers.submissions import create
 from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field, spec_problem
-from depalma.master.state.queue.dependencies import begin, each_problem
+from depalma.master.state.queue.dependencies import begin, each_problem, settle_in_steps
 from depalma.master.state.queue.sources import in_graph, sources_problem
 from depalma.master.state.steps import Steps
 from depalma.model import Dependency, JobSpec
@@ -42,7 +42,7 @@ def submit_graph(state: ClusterState, command: SubmitGraph) -> Steps[Applied | L
         yield from begin(state, job, command.at)
         yield
     for job in jobs:
-        yield from state.settle_in_steps(job, command.at)
+        yield from settle_in_steps(state, job, command.at)
         yield
     answer = tuple(job.id for job in jobs)
     state.dedup.keep("graph", command.request, answer, command.at)

@@ -30,7 +30,7 @@ from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field, range_problem, tags_problem, text_problem
 from depalma.master.state.jobs import Job, Suspension
 from depalma.master.state.queue import sources as task_sources
-from depalma.master.state.queue.dependencies import watch
+from depalma.master.state.queue.dependencies import settle_in_steps, watch
 from depalma.master.state.steps import Steps
 from depalma.model.jobs import MAX_PRIORITY
 
@@ -151,7 +151,7 @@ def _control(
             if job.is_final:
                 state.changes.jobs.add(job_id)
             else:
-                yield from state.settle_in_steps(job, command.at)
+                yield from settle_in_steps(state, job, command.at)
             yield
     answer = tuple(changed)
     state.dedup.keep(kind, command.request, answer, command.at)
@@ -217,7 +217,7 @@ def _retry(state: ClusterState, job: Job, command: RetryJobs) -> Steps[bool]:
         yield from watch(state, job, command.at)
         for number in range(len(job.sources.groups) if job.sources else 0):
             yield from task_sources.watch(state, job, number, command.at)
-    yield from state.settle_in_steps(job, command.at)
+    yield from settle_in_steps(state, job, command.at)
     return True
 
 

@@ -13,6 +13,7 @@ from depalma.master.state.completions import FinishedTask
 from depalma.master.state.handlers.table import handler
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue import sources
+from depalma.master.state.queue.dependencies import settle_in_steps
 from depalma.master.state.steps import Steps, batches
 from depalma.master.state.task_states import LOST
 from depalma.model import Report
@@ -46,7 +47,7 @@ def recompute_result(state: ClusterState, command: RecomputeResult) -> Steps[App
         if obstacle:
             return LogCommandRejected("result_gone", f"the result of task {job_id}.{task} {obstacle}")
         yield from _recompute(state, job, task, command.at)
-        yield from state.settle_in_steps(job, command.at)
+        yield from settle_in_steps(state, job, command.at)
     return Applied(None, state.version)
 
 

@@ -12,6 +12,7 @@ from depalma.master.state.commands import Applied, LogCommandRejected, ReuseTask
 from depalma.master.state.commands.base import no_such_job
 from depalma.master.state.handlers.table import handler
 from depalma.master.state.jobs import Job
+from depalma.master.state.queue.dependencies import settle_in_steps
 from depalma.master.state.queue.gangs import positions_with
 from depalma.master.state.resumption import TaskCheckpoints
 from depalma.master.state.steps import Steps, batches
@@ -31,7 +32,7 @@ def reuse_tasks(state: ClusterState, command: ReuseTasks) -> Steps[Applied | Log
     if command.equal:
         refs = tuple((job.id, task, 1) for task, _, _ in command.equal)
         state.events.add("task.finished", command.at, refs=refs, words=bytes([SUCCEEDED]) * len(refs))
-    yield from state.settle_in_steps(job, command.at)
+    yield from settle_in_steps(state, job, command.at)
     return Applied(None, state.version)
 
 

@@ -17,6 +17,7 @@ from depalma.master.state.handlers.readers import readers_problem
 from depalma.master.state.handlers.submissions import create
 from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field, name_problem, range_problem, spec_problem, text_problem
+from depalma.master.state.queue.dependencies import settle
 from depalma.master.state.schedule import Schedule
 from depalma.model.data.data_sets import is_among, readers_of
 from depalma.model.jobs import LATEST_AT, OPTIONS
@@ -160,5 +161,5 @@ def tick_schedule(state: ClusterState, command: TickSchedule) -> Applied | LogCo
     schedule.last_job = job.id
     schedule.runs += 1
     state.events.add("schedule.ticked", command.at, job=job.id, detail=detail)
-    state.settle(job, command.at)
+    settle(state, job, command.at)
     return Applied(job.id, state.version)

@@ -9,6 +9,7 @@ from depalma.master.state.handlers.finishing import end_gang_before_report
 from depalma.master.state.handlers.host_lifecycle import refusal_for, unknown_host
 from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field
+from depalma.master.state.queue.dependencies import settle
 from depalma.master.state.queue.storage_holds import hold_of
 from depalma.master.state.steps import Steps
 from depalma.model import Report
@@ -40,7 +41,7 @@ def await_room(state: ClusterState, command: AwaitRoom) -> Applied | LogCommandR
             host.put(ref, attempt, job.request_of(attempt))
             if job.gangs and outcomes.get(ref) in _ENDS_GANG:
                 end_gang_before_report(state, job, attempt, Report(*ref, outcomes[ref]))
-            state.settle(job, at)
+            settle(state, job, at)
     state.changes.hosts.add(host.name)
     return Applied(None, state.version)
 

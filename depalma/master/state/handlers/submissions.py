@@ -36,7 +36,7 @@ from depalma.master.state.handlers.validation import (
 )
 from depalma.master.state.jobs import Job
 from depalma.master.state.queries.lasting_jobs import exempt_jobs, kept_with_sources, stores_left_files
-from depalma.master.state.queue.dependencies import begin, jobs_after_problem, pass_on_tasks
+from depalma.master.state.queue.dependencies import begin, jobs_after_problem, pass_on_tasks, settle, settle_in_steps
 from depalma.master.state.queue.sources import add_sources, forget_waiters, needed_jobs, sources_problem
 from depalma.master.state.steps import Steps
 from depalma.model import MAX_TASKS, JobSpec
@@ -56,7 +56,7 @@ def submit_job(state: ClusterState, command: SubmitJob) -> Steps[Applied | LogCo
         return wrong
     job = create(state, spec, command.at)
     yield from begin(state, job, command.at)
-    state.settle(job, command.at)
+    settle(state, job, command.at)
     state.dedup.keep("submit", command.request, job.id, command.at)
     return Applied(job.id, state.version)
 
@@ -104,7 +104,7 @@ def add_tasks(state: ClusterState, command: AddTasks) -> Steps[Applied | LogComm
     state.timers.add_tasks(job, index - job.first, command.at)
     if command.sources:
         yield from add_sources(state, job, command.sources, index - job.first, command.at)
-    yield from state.settle_in_steps(job, command.at)
+    yield from settle_in_steps(state, job, command.at)
     state.dedup.keep("add_tasks", command.request, index, command.at)
     return Applied(index, state.version)
 
@@ -134,7 +134,7 @@ def add_file_tasks(state: ClusterState, command: AddFileTasks) -> Steps[Applied 
         found = replace(own, tree=command.tree, packed_from=command.packed_from)
         job.take_tasks(command.count, command.arguments, found)
         yield from pass_on_tasks(state, job, command.at)
-    yield from state.settle_in_steps(job, command.at)
+    yield from settle_in_steps(state, job, command.at)
     return Applied(None, state.version)
 
 
@@ -156,7 +156,7 @@ def close_job(state: ClusterState, command: CloseJob) -> Steps[Applied | LogComm
         return _unknown(command.job)
     if job.open:
         job.close()
-        yield from state.settle_in_steps(job, command.at)
+        yield from settle_in_steps(state, job, command.at)
     state.dedup.keep("close", command.request, None, command.at)
     return Applied(None, state.version)
 
@@ -177,7 +177,7 @@ def cancel_jobs(state: ClusterState, command: CancelJobs) -> Steps[Applied | Log
         live.append(job_id)
         if not job.cancelled:
             yield from state.cancel_in_steps(job, command.at, command.by)
-            yield from state.settle_in_steps(job, command.at)
+            yield from settle_in_steps(state, job, command.at)
             yield
     answer = tuple(live)
     state.dedup.keep("cancel", command.request, answer, command.at)

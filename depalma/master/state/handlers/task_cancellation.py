@@ -12,6 +12,7 @@ from depalma.master.state.commands.base import no_such_job
 from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field, text_problem
 from depalma.master.state.jobs import Job
+from depalma.master.state.queue.dependencies import settle_in_steps
 from depalma.master.state.queue.gangs import gang_of, members
 from depalma.master.state.steps import Steps
 from depalma.master.state.stop_orders import order_to_stop
@@ -55,7 +56,7 @@ def _cancel(state: ClusterState, job: Job, indices: list[int], command: CancelTa
     cancelled.add_events()
     if job.waits and not (job.queued or job.open):  # nothing is left that could wait
         yield from state.cancel_in_steps(job, command.at, command.by)
-    yield from state.settle_in_steps(job, command.at)
+    yield from settle_in_steps(state, job, command.at)
 
 
 def _end_gangs(job: Job, indices: list[int], reason: str) -> Iterable[int]:

@@ -14,7 +14,7 @@ from depalma.master.state.queries.fair_losses import fair_losses
 from depalma.master.state.queue.sources import needed_jobs
 from depalma.master.state.steps import BATCH, Steps, batches
 from depalma.master.state.task_states import SUCCEEDED
-from depalma.model.submission.sources import jobs_read_by
+from depalma.model.jobs import jobs_read_by
 
 DAY_S = 86_400
 #: Age no longer limits the memory that jobs with results take, so these numbers do.

@@ -1,106 +1,36 @@
 """Dependencies: jobs and tasks that wait for the end of others. [pure]
 
 A job keeps what it still waits for (`Job.unmet`); a task that waits for tasks of equal index has a bit for each in
-`Job.masks`. `Dependents` is the reverse index: who waits for a job. It is derived, and asked only for jobs that change,
-so jobs that wait for something else cost nothing.
+`Job.masks`. `waiters.py` has the reverse index.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from itertools import groupby, islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from depalma.master.state.cancelled_tasks import CancelledTasks
+from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import LogCommandRejected
 from depalma.master.state.completions import OWN_INDEX
 from depalma.master.state.handlers.validation import bad_field
+from depalma.master.state.jobs import Job
 from depalma.master.state.queue.awaited_ends import ABSENT, advice_on_parts, end_of
 from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, inherit
-from depalma.master.state.queue.sources import (
-    ResultWaiters,
-    add_sources,
-    awaited_results,
-    check_sources,
-    follow_results,
-)
-from depalma.master.state.steps import Steps, batches
+from depalma.master.state.queue.sources import add_sources, awaited_results, check_sources, follow_results
+from depalma.master.state.queue.waiters import Dependents
+from depalma.master.state.steps import Steps, at_once, batches
 from depalma.master.state.task_states import BLOCKED, CUT_SHORT_CODES, PRUNED, WORDS
 from depalma.master.state.unmet_needs import UnmetNeed
 from depalma.model import Dependency, JobSpec
 from depalma.model.data.each_file import giver_of
 from depalma.model.task_states import DONE_STATES, FAILURE_STATES, FINAL_STATES, STATES
 
-if TYPE_CHECKING:
-    from depalma.master.state.cluster_state import ClusterState
-    from depalma.master.state.jobs import Job
-
 _MEETS: Final = {"ok": frozenset(DONE_STATES), "fail": frozenset(FAILURE_STATES), "any": FINAL_STATES}
 _EXPECTED: Final = {"ok": "succeed", "fail": "fail", "any": "end"}
 #: Jobs that are named one by one when all of them are waited for.
 _NAMED = 3
-
-
-class Dependents:
-    """Which jobs wait for which: for the end of a job, for each or one of its tasks, or for single results."""
-
-    __slots__ = ("each", "results", "seen", "single", "whole")
-
-    def __init__(self) -> None:
-        self.whole: dict[int, dict[int, Dependency]] = {}  #: job → jobs that wait for its end
-        self.each: dict[int, dict[int, Dependency]] = {}  #: job → jobs whose tasks wait for its tasks
-        self.single: dict[int, dict[int, dict[int, Dependency]]] = {}  #: job → task → jobs that wait for that task
-        #: job in `each` or `single` → how much of its order of completion they have seen
-        self.seen: dict[int, int] = {}
-        self.results = ResultWaiters()
-
-    def __contains__(self, job: int) -> bool:
-        return job in self.seen or job in self.whole or job in self.results.by_job
-
-    def add(self, job: Job, seen: Mapping[int, int]) -> None:
-        """Indexes a job under its unmet dependencies. `seen` has, by awaited job, how many completions are applied."""
-        for one in job.unmet:
-            if one.task is None:
-                (self.each if one.each else self.whole).setdefault(one.job, {})[job.id] = one
-            else:
-                self.single.setdefault(one.job, {}).setdefault(one.task, {})[job.id] = one
-            if one.each or one.task is not None:
-                self.seen[one.job] = seen[one.job]
-
-    def waiters_of(self, job: int) -> set[int]:
-        """Returns the jobs that wait for a job, or for some of its tasks or results."""
-        found = {*self.whole.get(job, ()), *self.each.get(job, ())}.union(*self.single.get(job, {}).values())
-        return found | {waiter.job for waiters in self.results.by_job.get(job, {}).values() for waiter in waiters}
-
-    def between(self, source: Job, waiter: Job) -> list[Dependency]:
-        """Returns the unmet dependencies of `waiter` on `source` in spec order, except those on single tasks."""
-        found = [
-            index[source.id][waiter.id] for index in (self.each, self.whole) if waiter.id in index.get(source.id, ())
-        ]
-        return sorted(found, key=waiter.spec.after.index) if len(found) > 1 else found
-
-    def drop(self, job: Job) -> None:
-        """Removes all unmet dependencies of a job, from the index and from the job."""
-        for one in job.unmet:
-            self.remove(one, job.id)
-        job.wait_for(())
-
-    def remove(self, one: Dependency, waiter: int) -> None:
-        """Removes one dependency of the job `waiter` from the index."""
-        if one.task is None:
-            _remove_waiter(self.each if one.each else self.whole, one.job, waiter)
-        else:
-            _remove_waiter(self.single[one.job], one.task, waiter)
-            if not self.single[one.job]:
-                del self.single[one.job]
-        if one.job not in self.each and one.job not in self.single:
-            self.seen.pop(one.job, None)
-
-
-def _remove_waiter(index: dict[int, dict[int, Dependency]], awaited: int, waiter: int) -> None:
-    del index[awaited][waiter]
-    if not index[awaited]:
-        del index[awaited]
 
 
 def jobs_after_problem(state: ClusterState, spec: JobSpec) -> LogCommandRejected | None:
@@ -184,7 +114,7 @@ def pass_on_tasks(state: ClusterState, job: Job, at: float) -> Steps[None]:
                 givers.append(follower)
             yield
     for follower in givers[1:]:
-        yield from state.settle_in_steps(follower, at)
+        yield from settle_in_steps(state, follower, at)
 
 
 def _watch(state: ClusterState, job: Job, at: float) -> Steps[None]:
@@ -200,7 +130,24 @@ def _watch(state: ClusterState, job: Job, at: float) -> Steps[None]:
             yield from _apply_end(state, job, one, source, at)
 
 
-def follow(state: ClusterState, job: Job, at: float) -> Steps[None]:
+def settle(state: ClusterState, job: Job, at: float) -> None:
+    """Updates all that derives from a job after a change: its end, the indexes, and the jobs that wait for it.
+
+    This cannot pause. If tasks or the job may have ended, use `settle_in_steps`.
+    """
+    state.settle_alone(job, at)
+    if job.id in state.dependents:
+        at_once(_follow(state, job, at))
+
+
+def settle_in_steps(state: ClusterState, job: Job, at: float) -> Steps[None]:
+    """Settles a changed job and its dependents in steps, since one end may release or cancel any number of tasks."""
+    state.settle_alone(job, at)
+    if job.id in state.dependents:
+        yield from _follow(state, job, at)
+
+
+def _follow(state: ClusterState, job: Job, at: float) -> Steps[None]:
     """Releases or cancels the dependents of a changed job, and in turn those of any job that ends thereby.
 
     It uses a queue instead of recursion, since chains of jobs may be longer than the interpreter's stack.

@@ -16,32 +16,25 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from depalma.master.state.cancelled_tasks import CancelledTasks
+from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import LogCommandRejected
 from depalma.master.state.completions import FinishedTask
 from depalma.master.state.handlers.validation import bad_field
 from depalma.master.state.job_sources import JobSources
+from depalma.master.state.jobs import Job
+from depalma.master.state.queue.waiters import ResultWaiters, Waiter
 from depalma.master.state.steps import Steps, batches, listed
 from depalma.master.state.task_states import BLOCKED, QUEUED
 from depalma.master.state.unmet_needs import UnmetNeed
 from depalma.model import JobSpec
-from depalma.model.submission.sources import (
-    MAX_SOURCES,
-    SAME_SUBMISSION,
-    Source,
-    SourceGroup,
-    jobs_read_by,
-    source_jobs,
-)
+from depalma.model.jobs import jobs_read_by
+from depalma.model.submission.sources import MAX_SOURCES, SAME_SUBMISSION, Source, SourceGroup, source_jobs
 from depalma.model.task_states import STATES
-
-if TYPE_CHECKING:
-    from depalma.master.state.cluster_state import ClusterState
-    from depalma.master.state.jobs import Job
 
 #: Tasks that are named one by one when a job says what it waits for.
 _NAMED = 3
@@ -59,51 +52,6 @@ class Cancellation(NamedTuple):
 
     reason: str
     need: UnmetNeed
-
-
-class Waiter(NamedTuple):
-    """One missing source of one group."""
-
-    job: int
-    group: int
-    place: int
-
-
-class ResultWaiters:
-    """Who waits for the result of which task. It is derived from `JobSources.missing`."""
-
-    __slots__ = ("by_job", "seen")
-
-    def __init__(self) -> None:
-        self.by_job: dict[int, dict[int, set[Waiter]]] = {}  #: by job and index of the source
-        self.seen: dict[int, int] = {}  #: for each of these jobs, how much of its order of completion was looked at
-
-    def add(self, source: Job, task: int, waiter: Waiter) -> None:
-        """Indexes a waiter under the unfinished task of `source` whose result it takes as an argument."""
-        self.by_job.setdefault(source.id, {}).setdefault(task, set()).add(waiter)
-        self.seen.setdefault(source.id, len(source.finished_order))
-
-    def add_job(self, state: ClusterState, job: Job) -> None:
-        """Indexes the missing sources of a job that was loaded from a snapshot."""
-        if job.sources is None:
-            return
-        for number, places in job.sources.missing.items():
-            for place in places:
-                source = job.sources.groups[number].sources[place]
-                self.add(state.jobs[source.job], source.task, Waiter(job.id, number, place))
-
-    def of(self, job: int, task: int) -> list[Waiter]:
-        """Returns the waiters for a task, in the same order on all replicas."""
-        return sorted(self.by_job.get(job, {}).get(task, ()))
-
-    def remove(self, source: Source, waiter: Waiter) -> None:
-        """Forgets a waiter."""
-        by_task = self.by_job[source.job]
-        by_task[source.task].remove(waiter)
-        if not by_task[source.task]:
-            del by_task[source.task]
-        if not by_task:
-            del self.by_job[source.job], self.seen[source.job]
 
 
 # ---------------------------------------------------------------- submission
@@ -367,7 +315,7 @@ def check_sources(state: ClusterState, must: Callable[[bool, str], None]) -> Non
     """Checks that the index is what the jobs say, and that tasks wait only for tasks that have not ended."""
     derived = ResultWaiters()
     for job in state.jobs.values():
-        derived.add_job(state, job)
+        derived.add_job(job, state.jobs)
         if job.sources is not None:
             for position in job.positions_of(BLOCKED):
                 waits = position in job.delayed or job.sources.group_of(position) in job.sources.missing

@@ -311,7 +311,7 @@ def _settle(state: ClusterState, job: Job) -> None:
     state.ready.refresh(job, 0.0)
     state.nested.refresh(job)
     state.timers.add_job(job)
-    state.dependents.results.add_job(state, job)
+    state.dependents.results.add_job(job, state.jobs)
     if job.unmet:
         state.dependents.add(job, {each.job: len(state.jobs[each.job].finished_order) for each in job.unmet})
     for index, attempt in job.running.items():

@@ -13,8 +13,8 @@ from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.event_log import Detail
 from depalma.master.state.handlers.finishing import lose_attempts
 from depalma.master.state.jobs import Job
-from depalma.master.state.outbox import collect
 from depalma.master.state.steps import at_once
+from depalma.master.state.webhook_events import collect
 from depalma.model import JobSpec
 from depalma.model.data.checkpoints import Restore
 from depalma.model.jobs import script_of, trees_of
