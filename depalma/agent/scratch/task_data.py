@@ -22,6 +22,7 @@ from depalma.errors import ArchiveError, DepalmaError
 from depalma.model import AttemptRef, Payload
 from depalma.model.attempts.faults import Fault
 from depalma.model.data.digests import is_chunked
+from depalma.model.submission.reuse import ALL_FILES
 
 log = logging.getLogger(__name__)
 
@@ -115,7 +116,7 @@ class TaskData:
                 outputs, result = await self._store(action, pins, packed)
         except ArchiveError as error:
             problem, code = f"the output files cannot be kept: {error}", "bad_outputs"
-            if action.outputs == ("**",):  # as `reuse` sets it
+            if action.outputs == ALL_FILES:
                 problem += "; name the files that you need with --output"
         except (BlobUnavailable, OSError) as error:
             problem = f"the result was lost: {error}"

@@ -9,6 +9,7 @@ from __future__ import annotations
 from depalma.master.state.jobs import Job
 from depalma.master.state.task_states import DONE_CODES, SUCCEEDED
 from depalma.model import AttemptRef
+from depalma.model.submission.reuse import ALL_FILES
 
 NO_OUTPUTS = "no_outputs"
 
@@ -19,7 +20,7 @@ def names_outputs(job: Job) -> bool:
     `**` names none, and `reuse` puts it in. An executor's job is exempt: its futures have their answers before it ends.
     """
     spec = job.spec
-    return spec.outputs not in ((), ("**",)) and not (spec.kind == "function" and spec.open)
+    return spec.outputs not in ((), ALL_FILES) and not (spec.kind == "function" and spec.open)
 
 
 def fail_if_without_outputs(job: Job) -> AttemptRef | None:

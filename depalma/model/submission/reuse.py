@@ -9,6 +9,8 @@ from depalma.model.jobs import JobSpec
 
 #: A task is identified by a hash of this size, its *key*.
 KEY_BYTES = 16
+#: The outputs of a command that names none.
+ALL_FILES = ("**",)
 #: Each failure of a task's own program comes with this, since nobody can tell whether the seal was the cause.
 SEALED = (
     "it was sealed by --reuse, and so could read only what it was given, and write only to its scratch directory, "
@@ -28,7 +30,7 @@ class ReuseForecast(Struct, frozen=True, kw_only=True):
 
 def with_all_files_kept(spec: JobSpec) -> JobSpec:
     """Returns a spec whose result can be reused whole: a command that names no outputs keeps all that it writes."""
-    return replace(spec, outputs=("**",)) if spec.reuse and spec.kind == "command" and not spec.outputs else spec
+    return replace(spec, outputs=ALL_FILES) if spec.reuse and spec.kind == "command" and not spec.outputs else spec
 
 
 def hides_position(spec: JobSpec) -> bool:
