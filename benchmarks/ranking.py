@@ -31,6 +31,7 @@ from depalma.consensus import recovery
 from depalma.consensus.snapshot_format import Header
 from depalma.deploy.local import directory as folder
 from depalma.master.backup import master_directories
+from depalma.master.backup.spans import Span
 from depalma.master.jobarchive import record as records
 from depalma.master.jobarchive.arguments import ArgumentReader, results_to_archive
 from depalma.master.jobarchive.database import Database
@@ -70,7 +71,7 @@ def prepare(directory: Path, jobs: int, tasks: int) -> None:
     machine, saved = ClusterStateMachine(), directory / "state.snap"
     machine.state.next_job = jobs + 1
     recovery.write_file(saved, Header(1000, 1, machine.state.version), machine.snapshot())
-    master_directories.restore(saved, config, ["m1"], force=False)
+    master_directories.restore(Span.whole(saved), config, ["m1"], force=False)
     asyncio.run(fill_archive(directory / config.masters[0].dir / Database.FILE, jobs, tasks))
 
 

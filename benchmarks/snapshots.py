@@ -36,6 +36,7 @@ from depalma.consensus import recovery
 from depalma.consensus.snapshot_format import Header
 from depalma.deploy.local import directory as folder
 from depalma.master.backup import master_directories
+from depalma.master.backup.spans import Span
 from depalma.master.state import commands
 from depalma.master.state.machine import ClusterStateMachine
 from depalma.model import Payload, Report
@@ -101,7 +102,7 @@ def prepare(directory: Path, machine: ClusterStateMachine | None) -> None:
         saved = directory / "state.snap"
         recovery.write_file(saved, Header(1000, 1, machine.state.version), machine.snapshot())
         say("saved_state", saved.stat().st_size / MIB, "MiB")
-        master_directories.restore(saved, config, [master.id for master in config.masters], force=False)
+        master_directories.restore(Span.whole(saved), config, [master.id for master in config.masters], force=False)
 
 
 # ---------------------------------------------------------------- what is looked at

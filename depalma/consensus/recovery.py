@@ -41,7 +41,7 @@ _AT_FDCWD, _RENAME_EXCHANGE = -100, 2
 
 @dataclass(frozen=True, slots=True)
 class SavedSnapshot:
-    """The header and format of a snapshot file, and where in the file the snapshot ends."""
+    """The header and format of a snapshot file, and the length of the snapshot."""
 
     header: Header
     format: int
@@ -81,15 +81,15 @@ def locked(directory: Path) -> Iterator[FileDisk]:
         disk.close()
 
 
-def read_file(path: Path, machine: StateMachine) -> SavedSnapshot:
-    """Restore the state machine from a snapshot file, which may hold other data after the snapshot.
+def read_file(path: Path, machine: StateMachine, start: int = 0) -> SavedSnapshot:
+    """Restore the state machine from the snapshot at byte `start` of a file, which may hold other data after it.
 
     Raises SnapshotDamaged, SnapshotTooNew, OSError.
     """
     with path.open("rb") as file:
 
         def read_at(offset: int, size: int) -> bytes:
-            return os.pread(file.fileno(), size, offset)
+            return os.pread(file.fileno(), size, start + offset)
 
         check = SnapshotReader(read_at, str(path))
         check.check()

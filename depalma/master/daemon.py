@@ -19,7 +19,7 @@ import signal
 import sys
 import time
 import weakref
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from pathlib import Path
 
@@ -48,6 +48,7 @@ from depalma.master.api.event_loop_lag import EventLoopLag
 from depalma.master.api.listener import Listener, ServerKeys
 from depalma.master.audit.log import AuditArchive
 from depalma.master.backup.schedule import BackupSchedule
+from depalma.master.backup.sending import send_backup
 from depalma.master.blobs.service import BlobService, BlobStore
 from depalma.master.blobs.upkeep import BlobUpkeep
 from depalma.master.history.cluster_history import ClusterHistory
@@ -354,6 +355,12 @@ class Master:
     def backup_view(self) -> BackupView:
         """Returns how old this master's newest backup is."""
         return self.backups.view()
+
+    async def send_backup(self, send: Callable[[bytes], Awaitable[None]]) -> None:
+        """Passes a new backup to `send`, as a saved file without blobs and secrets. Errors: SnapshotFailed, OSError."""
+        await self.audit.write()
+        snapshot = await self.replica.snapshot()
+        await send_backup(self.config, self.master_id, snapshot, self.state, send)
 
     def refused_requests(self) -> dict[str, int]:
         """Returns how many connections the API's port refused, by reason."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
+from depalma.master.backup.saved_file import open_saved
 from depalma.master.backup.snapshot_inspection import load
 from depalma.master.scheduler.dispatcher import Assignment, HostOffer, plan
 from depalma.master.state.cluster_state import ClusterState
@@ -29,7 +30,8 @@ def replay(
 
     `hosts`: the connected hosts, by default all. Errors: Damaged, OSError.
     """
-    state = load(path).machine.state
+    manifest, files = open_saved(path)
+    state = load(path, files[manifest.snapshot].offset).machine.state
     return plan(state, all_connected(state) if hosts is None else hosts, mean_s or {}, now, state.term, limit)
 
 

@@ -11,6 +11,9 @@ import pytest
 
 from depalma import Client
 from depalma.deploy.local.forked_daemons import DaemonForkServer
+from depalma.master.backup.choice import choose
+from depalma.master.backup.errors import Damaged
+from depalma.master.backup.snapshot_inspection import inspect
 from tests.compat.answers import FINAL, answer, differences, settled
 from tests.compat.command_surface import run
 from tests.compat.packing import BACKUPS, unpack
@@ -65,3 +68,24 @@ def test_a_backup_is_restored(name: str, kind: str, tmp_path: Path, fork_server:
             if "stored-value" in ids:  # Its argument is an attachment, which only the backup has.
                 client.job(ids["stored-value"]).release()
                 assert list(client.job(ids["stored-value"]).wait(60).results()) == [2_000]
+
+
+@pytest.mark.parametrize("name", COMMITS)
+def test_a_saved_file_is_whole_and_is_refused_once_it_is_cut_or_changed(name: str, tmp_path: Path) -> None:
+    with tarfile.open(stored_by(name) / BACKUPS) as archive:
+        archive.extract("saved.snap", tmp_path, filter="data")
+    file = tmp_path / "saved.snap"
+    whole, choice = file.read_bytes(), choose(file, "", pytest.fail)
+    found = inspect(choice.snapshot, choice.blobs)
+    assert found.blobs_included >= found.blobs_named > 0
+    assert found.blobs_missing == ()
+
+    cut = (whole[:size] for size in (choice.snapshot.size_bytes - 1, choice.snapshot.size_bytes + 1, len(whole) - 40))
+    # The digest of a chunked blob is not that of its bytes, so it has a check of its own.
+    kinds = {blob.manifest is None: blob for blob in choice.blobs.values() if blob.data.size_bytes}
+    places = [span.offset for blob in kinds.values() for span in blob if span]
+    changed = (whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :] for at in places)
+    for data in (*cut, *changed):
+        file.write_bytes(data)
+        with pytest.raises(Damaged, match=r"saved\.snap is damaged"):
+            choose(file, "", pytest.fail)

@@ -9,6 +9,8 @@ import random
 import shutil
 import socket
 import subprocess
+import tarfile
+import threading
 import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
@@ -70,6 +72,17 @@ class Lab:
             outcome = await asyncio.to_thread(carry_out, request, lambda: None)
         self.name = outcome.name or self.name
         return outcome
+
+    async def download(self, file: Path) -> Path:
+        """Writes the backup that the master sends for `snapshot save` to a file."""
+        pieces: list[bytes] = []
+
+        async def take(data: bytes) -> None:
+            pieces.append(data)
+
+        await self.master.send_backup(take)
+        await asyncio.to_thread(file.write_bytes, b"".join(pieces))
+        return file
 
     def copy(self, number: int = 0) -> str:
         request = CopyRequest(self.config, "m1", number, str(self.master.secrets.folder), self.name, self.mount)
@@ -191,6 +204,71 @@ async def test_an_older_backup_brings_back_no_token_and_no_host(lab: Lab, tmp_pa
     again = await asyncio.to_thread(restore_masters, choice, config, ["m1"], print, force=True)
     assert again.term > term
     assert again.next_job > next_job
+
+
+async def test_a_saved_file_is_a_backup_without_secrets_that_tar_unpacks(lab: Lab, tmp_path: Path) -> None:
+    await lab.forget(archived := await submit(lab.master))
+    file = await lab.download(tmp_path / "lab.backup")  # It is no manifest, whatever its name.
+    secrets = [path.read_bytes().strip() for path in lab.master.secrets.folder.iterdir() if path.is_file()]
+    assert len(secrets) > 5
+    assert not [secret for secret in secrets if secret in file.read_bytes()]
+    with tarfile.open(file) as tar:
+        tar.extractall(tmp_path / "unpacked", filter="data")
+    assert choose(tmp_path / "unpacked", "", pytest.fail).manifest == choose(file, "", pytest.fail).manifest
+
+    async with restored(file, tmp_path / "new") as (master, _):
+        assert (await master.archive.job(archived)).id == archived
+        assert master.secrets.token != lab.master.secrets.token
+
+
+async def test_a_saved_file_that_is_cut_or_changed_anywhere_is_refused(lab: Lab, tmp_path: Path) -> None:
+    await lab.forget(await submit(lab.master))
+    file = await lab.download(tmp_path / "lab.snap")
+    whole = file.read_bytes()
+    with tarfile.open(file) as tar:
+        places = [at for each in tar for at in (each.offset, each.offset_data + each.size // 2)]
+    cut = (whole[:size] for size in (*range(0, len(whole), 512), *places, len(whole) - 1))
+    changed = (whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :] for at in places)
+    for data in (*cut, *changed):
+        file.write_bytes(data)
+        with pytest.raises(Damaged, match=r"lab\.snap is damaged"):
+            choose(file, "", pytest.fail)
+
+
+async def test_a_saved_file_gets_later_revocations_from_the_backups_of_its_cluster(lab: Lab, tmp_path: Path) -> None:
+    await add_ada(lab.master)
+    await lab.back_up()
+    await lab.master.execute(RevokeHost(request="", host="h2", token_hash="b" * 64, at=time.time()))
+    file = await lab.download(tmp_path / "lab.snap")
+    access = choose(file, "", pytest.fail, [lab.place]).access
+    assert (access.hosts, len(access.people[0].tokens)) == (("h1",), 1), "an older backup undoes nothing"
+
+    await lab.master.execute(RevokeTokens("", "ada", None, time.time()))
+    await lab.back_up()
+    choice = choose(file, "", pytest.fail, [tmp_path / "lost", lab.place])
+    assert (choice.path, choice.access.people[0].tokens) == (file, {})
+
+
+async def test_a_reader_that_stalls_or_leaves_holds_nothing_of_the_master(lab: Lab, tmp_path: Path) -> None:
+    for _ in range(8):  # more than the buffers between the thread and the reader take
+        await submit(lab.master, replace(COMMAND, env={"NOISE": os.urandom(50_000).hex()}))
+    has_begun = asyncio.Event()
+
+    async def stall(_: bytes) -> None:
+        has_begun.set()
+        await asyncio.Event().wait()
+
+    def is_sending() -> bool:
+        return any(thread.name.startswith("send-backup") for thread in threading.enumerate())
+
+    sending = asyncio.create_task(lab.master.send_backup(stall))
+    await has_begun.wait()
+    job = await submit(lab.master)
+    assert choose(await lab.download(tmp_path / "lab.snap"), "", pytest.fail).above == job
+    assert is_sending()
+    sending.cancel()
+    await eventually(lambda: not is_sending())
+    assert not lab.own.root.exists(), "nothing is written on the master's disk"
 
 
 async def test_damage_is_never_saved_and_is_mended_in_the_copy(lab: Lab) -> None:
@@ -386,7 +464,7 @@ async def test_a_backup_holds_chunked_blobs_and_names_what_is_only_on_hosts(lab:
 
     choice = choose(await lab.back_up(), "", pytest.fail)
 
-    found = inspect(choice.snapshot, choice.blobs, choice.blobs_on_hosts)
+    found = inspect(choice.snapshot, choice.blobs, choice.manifest.blobs_on_hosts)
     assert (found.blob_bytes, found.blobs_missing, found.only_on_hosts) == (len(data), (), (f"job {on_hosts}",))
     async with restored(lab.place, tmp_path / "new") as (master, _):
         assert await master.blobs.read(manifest.digest) == data

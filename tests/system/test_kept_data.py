@@ -17,7 +17,6 @@ import pytest
 from depalma import LocalCluster
 from depalma.master.backup.directory import BackupDirectory
 from depalma.master.backup.manifest import Manifest
-from depalma.master.blobs.backup import MAGIC
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.long]
 
@@ -172,7 +171,7 @@ def test_silent_and_wiped_holders_are_told_as_they_are(cluster, client, ctl, wai
         assert f"all.snap.failed lacks data of kept job {job.id}" in said
         assert "(h1, h2)" in said
     assert (tmp_path / "all.snap").read_bytes() == whole
-    assert MAGIC in (tmp_path / "all.snap.failed").read_bytes()
+    assert "Checksums" in ctl("snapshot", "inspect", "all.snap.failed").stdout
 
     ctl("cancel", "1", "2")
     wait_until(lambda: all(client.job(each).view().state == "cancelled" for each in (1, 2)))

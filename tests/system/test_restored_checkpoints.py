@@ -19,6 +19,7 @@ import yaml
 from depalma import Client, LocalCluster
 from depalma.agent.blobs.blob_cache import BlobCache
 from depalma.common import config
+from depalma.master.backup.choice import find
 from depalma.master.backup.master_directories import Additions, restore
 from depalma.master.state.cluster_state import ClusterState
 from depalma.model.data.checkpoints import HOLD_S
@@ -152,8 +153,9 @@ def test_a_late_host_brings_a_higher_version_to_a_task_that_has_gone_on(lab, clu
     lab.train_up_to(4)
     wait_until(lambda: lab.committed("small.0") == 4)
     lab.lose_masters_and_reboot("h1", "h2")
-    additions = Additions(amend=without_first_hosts)
-    restore(lab.directory / "saved.snap", config.load(lab.file), lab.masters, force=False, additions=additions)
+    saved = find(lab.directory / "saved.snap", "", pytest.fail)
+    additions = Additions(saved.blobs, amend=without_first_hosts)
+    restore(saved.snapshot, config.load(lab.file), lab.masters, force=False, additions=additions)
     lab.train_up_to(2)
     lab.start("m1", "h3")
     wait_until(lambda: lab.steps("small.0", "committed") == [1, 2, 3, 4, 2])
@@ -195,8 +197,9 @@ def test_old_results_make_room_beside_held_data(lab, cluster, client, ctl, wait_
     ctl("snapshot", "save", "saved.snap")
     produce()
     lab.lose_masters_and_reboot("h1", "h2")
-    additions = Additions(amend=ended_long_ago)
-    restore(lab.directory / "saved.snap", config.load(lab.file), lab.masters, force=False, additions=additions)
+    saved = find(lab.directory / "saved.snap", "", pytest.fail)
+    additions = Additions(saved.blobs, amend=ended_long_ago)
+    restore(saved.snapshot, config.load(lab.file), lab.masters, force=False, additions=additions)
     lab.start("m1", "h1", "h2")
     wait_until(client.storage, lambda store: store.next_to_go and not store.held_after_restore.absent_hosts)
 

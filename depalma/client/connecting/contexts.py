@@ -29,6 +29,7 @@ class ConnectionSettings(NamedTuple):
     token: str
     origin: str  #: for humans: `argument`, `DEPALMA_MASTERS`, `context lab`
     trust: Trust | None = None  #: for masters by https
+    token_file: str = ""  #: the one that was named, though a token that is given itself wins
 
 
 def resolve(
@@ -70,7 +71,8 @@ def resolve(
     chosen_token = _token(token, token_file, environ)
     if not (isinstance(chosen_token, str) and chosen_token.isascii() and f"x{chosen_token}".isprintable()):
         raise ConfigError(f"token: that for {origin} is not one line of plain characters: wrong file?")
-    return ConnectionSettings(masters=urls, token=chosen_token, origin=origin, trust=trust)
+    named_file = os.path.expanduser(token_file or environ.get("DEPALMA_TOKEN_FILE", ""))
+    return ConnectionSettings(masters=urls, token=chosen_token, origin=origin, trust=trust, token_file=named_file)
 
 
 def _saved_context(name: str) -> tuple[str, Context]:

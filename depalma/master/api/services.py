@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 from depalma.common.config import ClusterConfig, Secrets
@@ -61,6 +62,9 @@ class Services(Protocol):
 
     def backup_view(self) -> BackupView:
         """Returns how old this master's newest backup is."""
+
+    async def send_backup(self, send: Callable[[bytes], Awaitable[None]]) -> None:
+        """Passes a new backup to `send`, as a saved file without blobs and secrets. Errors: SnapshotFailed, OSError."""
 
     def refused_requests(self) -> dict[str, int]:
         """Returns how many connections the API's port refused, by reason."""

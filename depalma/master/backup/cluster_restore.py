@@ -80,7 +80,7 @@ def restore_cluster(deployment: Deployment, choice: Choice, tell: Tell, *, force
 def _former(choice: Choice, config: ClusterConfig) -> ClusterConfig:
     """Returns the cluster file of the backup, or the current `config` if the backup has none that can be read."""
     try:
-        return cluster_file.parse(choice.cluster_file.read_text()) if choice.cluster_file else config
+        return cluster_file.parse(choice.cluster_file.read_bytes().decode()) if choice.cluster_file else config
     except ConfigError:
         return config
 

@@ -31,6 +31,7 @@ from depalma.master.jobarchive.files import BALLAST_BYTES
 #: In a master's own directory.
 DIRECTORY = "backups"
 ENDING = ".backup"
+FILES = "files"
 _CHUNK_BYTES = 1 << 20
 #: A sync of much more would hold up the syncs of the log on the same disk, and look like a hang on a slow one.
 _SYNC_CHUNKS = 16
@@ -43,8 +44,17 @@ def copy_name(cluster: str, master_id: str) -> str:
 
 def read_manifest(path: Path) -> Manifest:
     """Reads the manifest of a backup from its `.backup` file. Errors: Damaged, OSError."""
+    return decode_manifest(path.read_bytes(), path)
+
+
+def encode_manifest(manifest: Manifest) -> bytes:
+    return gzip.compress(msgspec.json.encode(manifest), 1)
+
+
+def decode_manifest(data: bytes, path: Path) -> Manifest:
+    """Returns the manifest in these bytes. Errors: Damaged, which names `path`."""
     try:
-        return msgspec.json.decode(gzip.decompress(path.read_bytes()), type=Manifest)
+        return msgspec.json.decode(gzip.decompress(data), type=Manifest)
     except (gzip.BadGzipFile, EOFError, zlib.error, msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise Damaged(f"{path} is damaged: {error}") from error
 
@@ -61,7 +71,7 @@ class BackupDirectory:
     ) -> None:
         self.root = root
         self.progress = progress
-        self._files = root / "files"
+        self._files = root / FILES
         self.reserve_bytes = reserve_bytes
 
     def create(self) -> None:
@@ -151,7 +161,7 @@ class BackupDirectory:
     def commit(self, manifest: Manifest) -> None:
         """Writes the manifest of a backup whose files are stored, which makes the backup appear atomically."""
         new = self._files / f"new-{os.getpid()}"
-        self._write(new, [gzip.compress(msgspec.json.encode(manifest), 1)])
+        self._write(new, [encode_manifest(manifest)])
         _sync_if_supported(self._files)
         new.replace(self.root / f"{manifest.name}{ENDING}")
         _sync_if_supported(self.root)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 from depalma.consensus import ConsensusError, DirectoryInUse
 from depalma.errors import DepalmaError
@@ -11,6 +12,11 @@ from depalma.errors import DepalmaError
 
 class Damaged(DepalmaError):
     """A file is damaged. The message says where."""
+
+
+def damaged(path: Path, what: str) -> Damaged:
+    """Returns the error for a file that was given to be restored or inspected."""
+    return Damaged(f"{path} is damaged: {what}. Take another copy of it; nothing was changed")
 
 
 class DirectoryOccupied(DepalmaError):

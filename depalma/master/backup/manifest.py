@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Annotated
 
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from depalma.master.backup.access import Access
+from depalma.master.backup.access import Access, access_of
+from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.snapshot.new_cluster import JOBS_ROUND, NUMBERS_JUMP
 
 #: This many of the newest backups are kept, besides one for each day.
@@ -64,6 +66,7 @@ class Manifest(Struct, frozen=True, kw_only=True):
     founded_at: float = 0.0  #: of the cluster; 0 if not known
     owners: tuple[Owner, ...] = ()  #: of the blobs that were not on the master
     next_job: int = 0  #: of the state; 0 if not known
+    unreadable: tuple[str, ...] = ()  #: the records that the master could not read, each with the reason
 
     @property
     def last_job(self) -> int:
@@ -121,6 +124,21 @@ class Manifest(Struct, frozen=True, kw_only=True):
         started empty by mistake must not displace the backups of the lost one.
         """
         return self.version, self.saved_at
+
+
+def manifest_of(state: ClusterState, cluster: str, master_id: str, at: float) -> Manifest:
+    """Returns what a manifest says of the state. It has no files yet, not even a snapshot."""
+    return Manifest(
+        name=f"{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime(at))}-{state.version}",
+        cluster=cluster,
+        master=master_id,
+        saved_at=at,
+        version=state.version,
+        founded_at=state.founded_at,
+        next_job=state.next_job,
+        snapshot="",
+        access=access_of(state),
+    )
 
 
 def indispensable(ordered: Sequence[Manifest]) -> list[Manifest]:

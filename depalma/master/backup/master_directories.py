@@ -6,28 +6,31 @@ import asyncio
 import os
 import tempfile
 import time
-from collections.abc import AsyncIterator, Callable, Container, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Callable, Container, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 
 from msgspec import Struct, structs
 
 from depalma import __version__
-from depalma.common.blob_files.chunked_files import manifest_path
+from depalma.common.blob_files.chunked_files import manifest_path, verify_file
 from depalma.common.blob_files.errors import NoRoom
 from depalma.common.config import ClusterConfig
-from depalma.consensus import recovery
+from depalma.common.files.durable import sync_to_disk
+from depalma.consensus import recovery, snapshot_format
 from depalma.consensus.disk import FileDisk
 from depalma.consensus.identity import ReplicaIdentity
 from depalma.consensus.snapshot_format import Header
 from depalma.errors import DepalmaError
-from depalma.master.backup.access import Closed, close_all
-from depalma.master.backup.errors import DirectoryOccupied, converted_errors
+from depalma.master.backup.access import Closed, close_all, impose
+from depalma.master.backup.errors import Damaged, DirectoryOccupied, converted_errors
+from depalma.master.backup.manifest import manifest_of
+from depalma.master.backup.saved_file import SavedFileWriter
 from depalma.master.backup.secrets_removal import NO_STATE_HASH
 from depalma.master.backup.snapshot_inspection import Loaded, load, owners_of
+from depalma.master.backup.spans import Blob, Span
 from depalma.master.blobs.attached import attachments_of, durable_blobs_of, table_at
-from depalma.master.blobs.backup import CHUNK_BYTES, BlobFile, BlobWriter, chunks_of
 from depalma.master.blobs.store import BlobStore, blob_path
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.machine import ClusterStateMachine
@@ -78,7 +81,7 @@ class RecoverResult(Struct, frozen=True, kw_only=True):
 class Additions(Struct, frozen=True):
     """What a backup has besides its snapshot."""
 
-    blobs: dict[str, BlobFile] = {}
+    blobs: dict[str, Blob] = {}
     above: int = 0  #: new jobs begin above this id
     amend: Callable[[ClusterState], None] | None = None  #: called when nothing runs in the state any more
     blobs_on_hosts: tuple[str, ...] = ()  #: these are left out if a disk has no room for them
@@ -87,30 +90,31 @@ class Additions(Struct, frozen=True):
 _NO_ADDITIONS = Additions()
 
 
-def load_whole(file: Path) -> Loaded:
-    """Loads a snapshot file, and refuses one whose secrets were removed, since that cannot be restored.
+def load_whole(snapshot: Span) -> Loaded:
+    """Loads a snapshot, and refuses one whose secrets were removed, since that cannot be restored.
 
     Errors: Damaged, DepalmaError, OSError.
     """
-    loaded = load(file)
+    loaded = load(snapshot.path, snapshot.offset)
     if loaded.machine.state_hash == NO_STATE_HASH:
-        raise DepalmaError(f"{file} was saved --for-others, without commands and secrets; restore a whole snapshot")
+        raise DepalmaError(
+            f"{snapshot.path} was saved --for-others, without commands and secrets; restore a whole snapshot"
+        )
     return loaded
 
 
 def restore(
-    file: Path, config: ClusterConfig, ids: Sequence[str], *, force: bool, additions: Additions = _NO_ADDITIONS
+    snapshot: Span, config: ClusterConfig, ids: Sequence[str], *, force: bool, additions: Additions = _NO_ADDITIONS
 ) -> RestoreResult:
-    """Creates the directories of these masters so that they start with the state of a saved file.
+    """Creates the directories of these masters so that they start with the state of a snapshot.
 
     With `force`, existing contents are moved aside; blobs stay where they are. Each directory is replaced completely or
     not at all. Errors: Damaged, DirectoryOccupied (nothing was changed), DepalmaError, OSError.
     """
-    loaded = load_whole(file)
+    loaded = load_whole(snapshot)
     for master_id in ids:
         _check_free(_raft_directory(config, master_id), force)
-    blobs = [*(BlobFile(file, blob) for blob in loaded.blobs), *additions.blobs.values()]
-    return _found(config, ids, loaded.machine, loaded.saved.header, "before-restore", blobs, additions)
+    return _found(config, ids, loaded.machine, loaded.saved.header, "before-restore", additions)
 
 
 def has_state(config: ClusterConfig, master_id: str) -> bool:
@@ -149,43 +153,40 @@ def recover(config: ClusterConfig, master_id: str) -> RecoverResult:
     files or an empty directory, OSError.
     """
     found, machine, header = _examine(config, master_id)
-    saved = ""
+    made, saved = manifest_of(machine.state, config.cluster, master_id, time.time()), ""
     if len(config.masters) > 1:
-        saved = str(_save(Path(found.directory), machine, header))
-    founded = _found(config, [master_id], machine, header, "before-recover", [])
+        saved = os.path.join(found.directory, f"recovered-{_stamp()}.snap")
+        with open(saved, "xb", opener=partial(os.open, mode=0o600)) as file:
+            writer = SavedFileWriter(file)
+            snapshot = writer.add_bytes(snapshot_format.encode(header, machine.snapshot()))
+            _add_blobs(writer, Path(found.directory, _BLOBS), machine)
+            writer.finish(structs.replace(made, snapshot=snapshot))
+        sync_to_disk(Path(saved))
+    # A restore does the same to the other masters, and all must begin with equal states.
+    additions = Additions(above=made.last_job, amend=partial(impose, made.access))
+    founded = _found(config, [master_id], machine, header, "before-recover", additions)
     return structs.replace(found, saved=saved, founded=founded)
 
 
-def _save(directory: Path, machine: ClusterStateMachine, header: Header) -> Path:
-    """Writes the recovered state and its blobs to a snapshot file, from which the other masters are restored."""
-    saved = directory / f"recovered-{_stamp()}.snap"
-    recovery.write_file(saved, header, machine.snapshot())
-    store = BlobStore(directory / _BLOBS)
-    try:
-        with saved.open("ab") as file:
-            writer = BlobWriter(file)
-            for digest in sorted(_named(machine, store)):
-                if (size_bytes := store.size(digest)) is not None:
-                    path = store.path(digest)
-                    manifest = manifest_path(path).read_bytes() if is_chunked(digest) else b""
-                    writer.add(digest, size_bytes, _read(path), manifest)
-            writer.finish()
-            file.flush()
-            os.fsync(file.fileno())
-    finally:
-        store.close()
-    return saved
+def _add_blobs(writer: SavedFileWriter, directory: Path, machine: ClusterStateMachine) -> None:
+    """Adds the blobs of a state to a saved file, as far as a master's directory has them."""
+    with closing(BlobStore(directory)) as store:
+        for digest in sorted(_named(machine, store)):
+            if store.size(digest) is None:
+                continue
+            path, manifest = store.path(digest), b""
+            if is_chunked(digest):
+                try:
+                    verify_file(path)
+                except BadBlob as error:
+                    raise Damaged(str(error)) from error
+                manifest = manifest_path(path).read_bytes()
+            writer.add_blob(digest, Span.whole(path).pieces(), manifest)
 
 
 def _named(machine: ClusterStateMachine, store: BlobStore) -> set[str]:
     """Returns the digests of the durable blobs that the state refers to, and of their attachments."""
     return durable_blobs_of(machine.state) | attachments_of(machine.state, lambda digest: table_at(store.path(digest)))
-
-
-def _read(path: Path) -> Iterator[bytes]:
-    with path.open("rb") as file:
-        while chunk := file.read(CHUNK_BYTES):
-            yield chunk
 
 
 def _examine(config: ClusterConfig, master_id: str) -> tuple[RecoverResult, ClusterStateMachine, Header]:
@@ -217,8 +218,7 @@ def _found(
     machine: ClusterStateMachine,
     header: Header,
     suffix: str,
-    blobs: Sequence[BlobFile],
-    additions: Additions = _NO_ADDITIONS,
+    additions: Additions,
 ) -> RestoreResult:
     """Turns a saved state into the first state of a new cluster, and creates the masters' directories with it.
 
@@ -234,7 +234,7 @@ def _found(
     if additions.amend is not None:
         additions.amend(machine.state)
     on_hosts = set(additions.blobs_on_hosts)
-    prepared = [_prepare(config, master_id, founding, machine, suffix, blobs, on_hosts) for master_id in ids]
+    prepared = [_prepare(config, master_id, founding, machine, suffix, additions.blobs, on_hosts) for master_id in ids]
     left_out = on_hosts.intersection(*(master.blobs_missing for master in prepared))
     store = config.master(ids[0]).directory / _BLOBS
     owners = owners_of(machine.state, left_out, lambda digest: table_at(blob_path(store, digest)))
@@ -284,7 +284,7 @@ def _prepare(
     founding: Header,
     machine: ClusterStateMachine,
     suffix: str,
-    blobs: Iterable[BlobFile],
+    blobs: Mapping[str, Blob],
     on_hosts: Container[str],
 ) -> PreparedDirectory:
     """Creates one master's directory. The blobs are stored first, so that the state never refers to missing ones."""
@@ -305,7 +305,7 @@ def _prepare(
 
 
 async def _store(
-    directory: Path, blobs: Iterable[BlobFile], machine: ClusterStateMachine, on_hosts: Container[str]
+    directory: Path, blobs: Mapping[str, Blob], machine: ClusterStateMachine, on_hosts: Container[str]
 ) -> set[str]:
     """Copies blobs into a master's directory; returns the referenced ones that are still missing.
 
@@ -313,18 +313,16 @@ async def _store(
     """
     store = BlobStore(directory)
     try:
-        for path, blob in blobs:
-            with path.open("rb") as file:
-                if is_chunked(blob.digest):
-                    manifest = Manifest(blob.manifest, blob.digest)
-                    try:
-                        await store.chunked.begin(manifest, (), partial(_read_chunk, file.fileno(), blob.offset))
-                        await store.chunked.finish(blob.digest)
-                    except NoRoom:
-                        if blob.digest not in on_hosts:
-                            raise
-                elif store.size(blob.digest) is None:
-                    await store.put(_stream(chunks_of(file, blob)), blob.digest, _BLOB_LIMIT_BYTES)
+        for digest, (data, manifest) in blobs.items():
+            if manifest is not None:
+                try:
+                    await store.chunked.begin(Manifest(manifest.read_bytes(), digest), (), partial(_read_chunk, data))
+                    await store.chunked.finish(digest)
+                except NoRoom:
+                    if digest not in on_hosts:
+                        raise
+            elif store.size(digest) is None:
+                await store.put(_stream(data.pieces()), digest, _BLOB_LIMIT_BYTES)
         return {digest for digest in _named(machine, store) if store.size(digest) is None}
     except BadBlob as error:
         raise DepalmaError(f"the blobs cannot be restored: {error}") from error
@@ -338,9 +336,8 @@ async def _stream(chunks: Iterator[bytes]) -> AsyncIterator[bytes]:
         yield chunk
 
 
-def _read_chunk(descriptor: int, blob_offset: int, chunk: Chunk) -> bytes:
-    """Reads one chunk of the blob that begins at `blob_offset` in an open file."""
-    return os.pread(descriptor, chunk.size_bytes, blob_offset + chunk.offset)
+def _read_chunk(data: Span, chunk: Chunk) -> bytes:
+    return data.read(chunk.offset, chunk.size_bytes)
 
 
 def _stamp() -> str:

@@ -22,13 +22,13 @@ from depalma.master.backup.choice import Choice
 from depalma.master.backup.manifest import Manifest
 from depalma.master.backup.master_directories import RestoreResult, has_state, set_aside
 from depalma.master.backup.restoring import restore_masters
+from depalma.master.backup.spans import Span
 from depalma.master.backup.used_numbers import last_job_on
 from depalma.master.blobs.store import reserve_of
 
 Action = Literal["look", "find last job", "set aside", "restore"]
 #: Marks the line with the report, because login scripts may print other lines.
 MARK = b"\ndepalma-report "
-_SNAPSHOT = "snapshot"
 
 
 class Order(Struct, frozen=True):
@@ -52,18 +52,15 @@ class Report(Struct):
 
 def send(order: Order, choice: Choice | None, stream: IO[bytes]) -> None:
     """Writes an order to the stream, followed by the files of `choice` if there is one. Errors: OSError."""
-    files = {}
+    files = choice.files if choice else {}
     if choice is not None:
-        files = {name: path for name, path in choice.files.items() if path != choice.snapshot}
-        files[_SNAPSHOT] = choice.snapshot
-        sizes = {name: path.stat().st_size for name, path in files.items()}
+        sizes = {name: file.size_bytes for name, file in files.items()}
         order = msgspec.structs.replace(
             order, access=choice.access, manifest=choice.manifest, above=choice.above, sizes=sizes
         )
     stream.write(msgspec.json.encode(order) + b"\n")
-    for path in files.values():
-        with path.open("rb") as file:
-            shutil.copyfileobj(file, stream)
+    for file in files.values():
+        stream.writelines(file.pieces())
 
 
 def carry_out(stream: IO[bytes]) -> Report:
@@ -87,7 +84,8 @@ def _restore(order: Order, stream: IO[bytes], warnings: list[str]) -> RestoreRes
     """Receives the backup's files into a temporary directory, and restores the master's directory from them."""
     incoming = order.config.master(order.master).directory / "restoring"
     incoming.mkdir(parents=True, exist_ok=True)
-    hosted = order.manifest.hosted_files if order.manifest else set()
+    assert order.manifest is not None
+    hosted = order.manifest.hosted_files
     # Each file takes its room twice, here and in the store. Those that only hosts had may not fit, and are left out.
     room_bytes = (shutil.disk_usage(incoming).free - reserve_of(incoming)) // 2
     room_bytes -= sum(size_bytes for name, size_bytes in order.sizes.items() if name not in hosted)
@@ -97,10 +95,9 @@ def _restore(order: Order, stream: IO[bytes], warnings: list[str]) -> RestoreRes
             if name in hosted and size_bytes > room_bytes:
                 _receive(stream, size_bytes, Path(os.devnull))
             else:
-                files[name] = _receive(stream, size_bytes, incoming / name)
+                files[name] = Span.whole(_receive(stream, size_bytes, incoming / name))
                 room_bytes -= size_bytes if name in hosted else 0
-        snapshot = files[_SNAPSHOT]
-        choice = Choice(snapshot, snapshot, order.access, order.manifest, files, above=order.above)
+        choice = Choice(incoming, order.access, order.manifest, files, above=order.above)
         return restore_masters(choice, order.config, [order.master], warnings.append, force=True)
     finally:
         shutil.rmtree(incoming)

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import os
-import shutil
 import tempfile
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from depalma.common import config as cluster_file
@@ -18,6 +18,7 @@ from depalma.master.backup.choice import Choice, Tell
 from depalma.master.backup.databases import DatabaseFailed, import_archive, import_history
 from depalma.master.backup.manifest import Manifest
 from depalma.master.backup.master_directories import Additions, RestoreResult, restore
+from depalma.master.backup.spans import Span
 
 
 def restore_masters(
@@ -28,23 +29,22 @@ def restore_masters(
     A failure to restore the archive, the history or the audit log is only a warning.
     """
     manifest, files = choice.manifest, choice.files
-    additions = Additions(choice.blobs, choice.above, lambda state: impose(choice.access, state), choice.blobs_on_hosts)
+    additions = Additions(choice.blobs, choice.above, partial(impose, choice.access), manifest.blobs_on_hosts)
     done = restore(choice.snapshot, config, ids, force=force, additions=additions)
-    if manifest is not None:
-        for master in done.masters:
-            try:
-                _restore_records(manifest, files, Path(master.directory))
-            except (DatabaseFailed, OSError) as error:
-                warn(f"{master.id} lacks archived jobs or other records, and will ask the other masters: {error}")
+    for master in done.masters:
+        try:
+            _restore_records(manifest, files, Path(master.directory))
+        except (DatabaseFailed, OSError) as error:
+            warn(f"{master.id} lacks archived jobs or other records, and will ask the other masters: {error}")
     return done
 
 
-def _restore_records(manifest: Manifest, files: dict[str, Path], directory: Path) -> None:
+def _restore_records(manifest: Manifest, files: dict[str, Span], directory: Path) -> None:
     """Restores what a master keeps outside the replicated state: the audit log, the history and the job archive."""
     (directory / "audit").mkdir(mode=0o700, exist_ok=True)
     for name, digest in manifest.audit.items():
         if digest in files:
-            shutil.copyfile(files[digest], directory / "audit" / name)
+            (directory / "audit" / name).write_bytes(files[digest].read_bytes())
     if manifest.history in files:
         import_history(directory, files[manifest.history].read_bytes())
     if manifest.archive:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import time
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import IO
 
@@ -12,19 +12,20 @@ from msgspec.structs import replace
 
 from depalma.common.blob_files.chunked_files import manifest_path, verify_file
 from depalma.common.config import ClusterConfig
-from depalma.common.security.certificates import CA_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file
-from depalma.common.security.secret_files import TOKEN_FILES
+from depalma.common.security.secret_files import files_of_master
 from depalma.master.audit.files import file_names
-from depalma.master.backup.access import access_of
 from depalma.master.backup.databases import DatabaseFailed, export_archive, export_history
 from depalma.master.backup.directory import BackupDirectory
-from depalma.master.backup.manifest import ChunkedBlob, Manifest
+from depalma.master.backup.manifest import ChunkedBlob, Manifest, manifest_of
 from depalma.master.backup.snapshot_inspection import load, owners_of
 from depalma.master.blobs.attached import attachments_of, durable_blobs_of, table_at
 from depalma.master.blobs.store import blob_path
 from depalma.master.state.cluster_state import ClusterState
 from depalma.model.data.attachments import Table
 from depalma.model.data.digests import BadBlob, is_chunked
+
+#: Stores a file in a backup, and returns its digest.
+Add = Callable[[bytes], str]
 
 
 class NewBackup:
@@ -53,26 +54,20 @@ class NewBackup:
         state = load(directory.path(digest)).machine.state
         blobs, absent = self._blobs(state)
         owners = owners_of(state, absent, self._table)
-        made = Manifest(
-            name=f"{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime(at))}-{state.version}",
-            cluster=self._config.cluster,
-            master=self._master_id,
-            saved_at=at,
-            version=state.version,
-            founded_at=state.founded_at,
-            next_job=state.next_job,
+        made = replace(
+            manifest_of(state, self._config.cluster, self._master_id, at),
             snapshot=digest,
-            access=access_of(state),
             blobs=blobs,
             chunked_blobs=self._chunked,
             blobs_on_hosts=tuple(dict.fromkeys(one for owner in owners for one in owner.blobs if is_chunked(one))),
             owners=owners,
-            archive=self._archive(),
-            audit=self._audit(),
-            history=self._history(),
-            secrets=self._secret_files(),
-            cluster_file=directory.add_bytes(self._cluster_file(state)),
+            secrets=secrets_of(self._config, [self._master_id], self._secrets, directory.add_bytes),
+            cluster_file=directory.add_bytes(cluster_file_of(self._config, state)),
         )
+        if previous := self._previous:
+            made = replace(made, archive=self._still_here(previous.archive), audit=self._still_here(previous.audit))
+        made = with_records(made, self._directory, directory.add_bytes)
+        self.lacks += made.unreadable
         named = (*made.archive.values(), *made.audit.values(), *made.secrets.values())
         chunked = (file for blob in self._chunked.values() for file in blob.files)
         files = filter(None, (digest, made.history, made.cluster_file, *named, *made.blobs, *chunked))
@@ -123,49 +118,41 @@ class NewBackup:
         """Returns those files of an earlier backup, as names with digests, that are still stored."""
         return {name: digest for name, digest in files.items() if self._backups.size(digest) is not None}
 
-    def _archive(self) -> dict[str, str]:
-        """Adds the changed blocks of the job archive, and returns the digests of all blocks by name.
 
-        If the archive cannot be read, the blocks of the previous backup are used.
-        """
-        known = self._still_here(self._previous.archive if self._previous else {})
-        try:
-            blocks = export_archive(self._directory, known)
-            return {name: known[name] if data is None else self._backups.add_bytes(data) for name, data in blocks}
-        except DatabaseFailed as error:
-            self.lacks.append(f"the latest archived jobs ({error})")
-            return known
+def with_records(made: Manifest, directory: Path, add: Add) -> Manifest:
+    """Adds the job archive, the audit log and the history in a master's directory, and returns the backup with them.
 
-    def _audit(self) -> dict[str, str]:
-        """Adds the new files of the audit log, and returns the digests of all by name."""
-        known, source = self._still_here(self._previous.audit if self._previous else {}), self._directory / "audit"
-        found = {}
-        for name in file_names(source):
-            # The file has just got more entries. The latest ones are in the snapshot too.
-            with contextlib.suppress(FileNotFoundError):
-                found[name] = known.get(name) or self._backups.add_bytes((source / name).read_bytes())
-        return found
+    The blocks and files that `made` names already are not read again, and they stay if the archive cannot be read.
+    """
+    archive, audit, history, unreadable = made.archive, {}, None, []
+    try:
+        blocks = export_archive(directory, made.archive)
+        archive = {name: made.archive[name] if data is None else add(data) for name, data in blocks}
+    except DatabaseFailed as error:
+        unreadable.append(f"the latest archived jobs ({error})")
+    for name in file_names(directory / "audit"):
+        # The file has just got more entries. The latest ones are in the snapshot too.
+        with contextlib.suppress(FileNotFoundError):
+            audit[name] = made.audit.get(name) or add((directory / "audit" / name).read_bytes())
+    try:
+        data = export_history(directory)
+        history = None if data is None else add(data)
+    except DatabaseFailed as error:
+        unreadable.append(f"the history ({error})")
+    return replace(made, archive=archive, audit=audit, history=history, unreadable=tuple(unreadable))
 
-    def _history(self) -> str | None:
-        """Adds the history database, and returns its digest, or None if it is missing or unreadable."""
-        try:
-            data = export_history(self._directory)
-        except DatabaseFailed as error:
-            self.lacks.append(f"the history ({error})")
-            return None
-        return None if data is None else self._backups.add_bytes(data)
 
-    def _secret_files(self) -> dict[str, str]:
-        """Adds this master's secrets, unless `backup_secrets` is off, and returns their digests by name."""
-        if not self._config.settings.backup_secrets:
-            return {}
-        names = (*TOKEN_FILES, CA_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file(self._master_id))
-        paths = (self._secrets / name for name in names)
-        return {path.name: self._backups.add_bytes(path.read_bytes()) for path in paths if path.exists()}
+def secrets_of(config: ClusterConfig, master_ids: Iterable[str], secrets: Path, add: Add) -> dict[str, str]:
+    """Adds the secrets of these masters, unless `backup_secrets` is off, and returns their digests by name."""
+    if not config.settings.backup_secrets:
+        return {}
+    paths = (secrets / name for master_id in master_ids for name in files_of_master(master_id))
+    return {path.name: add(path.read_bytes()) for path in paths if path.exists()}
 
-    def _cluster_file(self, state: ClusterState) -> bytes:
-        """Returns the cluster file for the backup, without the hosts that have been removed from the cluster."""
-        hosts = tuple(host for host in self._config.hosts if host.name not in state.removed)
-        raw = msgspec.to_builtins(replace(self._config, hosts=hosts, secrets="./secrets"))
-        raw["settings"] = self._config.settings.stated()
-        return msgspec.yaml.encode(raw)
+
+def cluster_file_of(config: ClusterConfig, state: ClusterState) -> bytes:
+    """Returns the cluster file for a backup, without the hosts that have been removed from the cluster."""
+    hosts = tuple(host for host in config.hosts if host.name not in state.removed)
+    raw = msgspec.to_builtins(replace(config, hosts=hosts, secrets="./secrets"))
+    raw["settings"] = config.settings.stated()
+    return msgspec.yaml.encode(raw)

@@ -2,30 +2,19 @@
 
 from __future__ import annotations
 
-import os
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
-from types import MappingProxyType
-from typing import BinaryIO
 
 from msgspec import Struct
 
 from depalma.consensus import SnapshotDamaged, SnapshotTooNew
 from depalma.consensus.recovery import SavedSnapshot, read_file
 from depalma.errors import DepalmaError
-from depalma.master.backup.errors import Damaged
+from depalma.master.backup.errors import damaged
 from depalma.master.backup.manifest import Owner
-from depalma.master.blobs.attached import (
-    attachments_in,
-    attachments_of,
-    durable_blobs_of,
-    payloads_of_job,
-    table_at,
-    table_in_file,
-)
-from depalma.master.blobs.backup import BackupDamaged, BlobFile, StoredBlob, check, read_blobs
+from depalma.master.backup.spans import Blob, Span
+from depalma.master.blobs.attached import attachments_in, attachments_of, durable_blobs_of, payloads_of_job
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.jobs import Job
 from depalma.master.state.machine import ClusterStateMachine
@@ -67,46 +56,43 @@ class Loaded(Struct):
 
     saved: SavedSnapshot
     machine: ClusterStateMachine
-    blobs: tuple[StoredBlob, ...]
 
 
-def load(path: Path) -> Loaded:
-    """Returns the state and the blobs of a saved file, after checking all of it. Errors: Damaged, OSError."""
+def load(path: Path, start: int = 0) -> Loaded:
+    """Returns the state in the snapshot at byte `start` of a file. Errors: Damaged, DepalmaError, OSError."""
     machine = ClusterStateMachine()
-    with _damage_of(path):
-        saved = read_file(path, machine)
-        with path.open("rb") as file:
-            return Loaded(saved, machine, tuple(_checked(file, saved.end)))
+    try:
+        return Loaded(read_file(path, machine, start), machine)
+    except SnapshotTooNew as error:
+        raise DepalmaError(
+            f"{path} has format {error.found}; this release reads formats up to {error.known}: "
+            "use the release that wrote it, or a newer one"
+        ) from error
+    except SnapshotDamaged as error:
+        raise damaged(path, error.what) from error
 
 
-def inspect(
-    path: Path, beside: Mapping[str, BlobFile] = MappingProxyType({}), on_hosts: Collection[str] = ()
-) -> Inspection:
-    """Checks a snapshot file, and returns its summary.
+def inspect(snapshot: Span, blobs: Mapping[str, Blob], on_hosts: Collection[str] = ()) -> Inspection:
+    """Checks the snapshot of a backup with these blobs, and returns its summary.
 
-    `beside` are the blobs that a backup keeps in separate files, and `on_hosts` those that only hosts had. Errors:
-    Damaged, OSError.
+    `on_hosts` are the blobs that only hosts had. Errors: as `load`.
     """
-    loaded = load(path)
+    loaded = load(snapshot.path, snapshot.offset)
     saved, state = loaded.saved, loaded.machine.state
     tasks: Counter[str] = Counter()
     for job in state.jobs.values():
         counts = job.counts()
         tasks.update({field: getattr(counts, field) for field in _TASK_FIELDS})
-    offsets = {blob.digest: blob.offset for blob in loaded.blobs}
-    with path.open("rb") as file:
 
-        def table(digest: str) -> Table:
-            if digest in beside:
-                return table_at(beside[digest].path)
-            return table_in_file(file, offsets[digest]) if digest in offsets else ()
+    def table(digest: str) -> Table:
+        return blobs[digest].data.table() if digest in blobs else ()
 
-        named, included = durable_blobs_of(state) | attachments_of(state, table), {*offsets, *beside}
-        lacks = owners_of(state, named - included, table)
+    named = durable_blobs_of(state) | attachments_of(state, table)
+    lacks = owners_of(state, named.difference(blobs), table)
     hosted = set(on_hosts)
     return Inspection(
-        file=str(path),
-        size_bytes=os.stat(path).st_size,
+        file=str(snapshot.path),
+        size_bytes=snapshot.path.stat().st_size,
         format=saved.format,
         cluster=saved.header.cluster,
         release=saved.header.release,
@@ -120,10 +106,9 @@ def inspect(
         hosts=_sorted(Counter(host.shown_state for host in state.hosts.values())),
         code_index=state.code_index,
         blobs_named=len(named),
-        blobs_included=len(included),
-        blob_bytes=sum(blob.size_bytes for blob in loaded.blobs)
-        + sum(each.blob.size_bytes for each in beside.values()),
-        blobs_missing=tuple(sorted(named.difference(included, on_hosts))),
+        blobs_included=len(blobs),
+        blob_bytes=sum(blob.data.size_bytes for blob in blobs.values()),
+        blobs_missing=tuple(sorted(named.difference(blobs, on_hosts))),
         only_on_hosts=tuple(owner.name for owner in lacks if hosted.intersection(owner.blobs)),
         lacks=lacks,
     )
@@ -160,26 +145,3 @@ def _has_unstored_files(state: ClusterState, job: Job) -> bool:
 def _sorted(counts: Counter[str]) -> dict[str, int]:
     """Returns the counts sorted by name, without zeros."""
     return {word: counts[word] for word in sorted(counts) if counts[word]}
-
-
-def _checked(file: BinaryIO, offset: int) -> Iterator[StoredBlob]:
-    """Yields the blobs that follow the snapshot at `offset` in the file, each after verifying it."""
-    for blob in read_blobs(file, offset):
-        check(file, blob)
-        yield blob
-
-
-@contextmanager
-def _damage_of(path: Path) -> Iterator[None]:
-    """Turns the errors of reading a snapshot file into messages that name the file and say what to do."""
-    try:
-        yield
-    except SnapshotTooNew as error:
-        raise DepalmaError(
-            f"{path} has format {error.found}; this release reads formats up to {error.known}: "
-            "use the release that wrote it, or a newer one"
-        ) from error
-    except SnapshotDamaged as error:
-        raise Damaged(f"{path} is damaged: {error.what}. Take another copy of it; nothing was changed") from error
-    except BackupDamaged as error:
-        raise Damaged(f"{path} is damaged: {error}. Take another copy of it; nothing was changed") from error

@@ -23,9 +23,11 @@ from msgspec.structs import replace
 from depalma.common.config import Settings
 from depalma.common.security.tokens import task_token
 from depalma.master.api.route import Route
+from depalma.master.api.routes import snapshot
 from depalma.master.backup import snapshot_inspection
 from depalma.master.backup.secrets_removal import remove_secrets
 from depalma.master.backup.snapshot_inspection import load
+from depalma.master.backup.spans import Span
 from depalma.master.leader import mail
 from depalma.master.leader.webhook_delivery import WebhookDelivery
 from depalma.master.state import commands as c
@@ -180,7 +182,7 @@ class Scene:
 
     async def read_everything(self, who: str, situation: str = "") -> dict[str, bytes]:
         """Returns all that a caller can read, by where it came from. Snapshots have a test of their own."""
-        routes = [route for route in ROUTES if route.method == "GET" and route.path != "/v1/snapshot"]
+        routes = [route for route in ROUTES if route.method == "GET" and route not in snapshot.ROUTES]
         reads = {path: route for route in routes for path in self.paths(route, situation)}
         responses = await asyncio.gather(*(self.ask(who, route, path) for path, route in reads.items()))
         answers = dict(zip(reads, responses, strict=True))
@@ -331,9 +333,9 @@ async def test_a_snapshot_for_others_has_only_what_viewers_see(scene: Scene, tmp
     async with scene.bench.http.get(f"{scene.bench.url}/v1/snapshot") as response:
         file.write_bytes(await response.read())
     assert "spec.env.value" in scene.markers.found_in(b"".join(load(file).machine.snapshot()))
-    jobs = snapshot_inspection.inspect(file).jobs
+    jobs = snapshot_inspection.inspect(Span.whole(file), {}).jobs
     remove_secrets(file)
-    assert snapshot_inspection.inspect(file).jobs == jobs
+    assert snapshot_inspection.inspect(Span.whole(file), {}).jobs == jobs
     assert scene.markers.found_in(b"".join(load(file).machine.snapshot())) == scene.markers.meant_for(EVERYBODY)
 
 

@@ -49,7 +49,8 @@ def test_using_and_removing(tmp_path: Path) -> None:
 
 def test_arguments_come_before_environment_before_context(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     save(tmp_path)
-    assert resolve() == contexts.ConnectionSettings((URL,), "from-file", "context lab")
+    assert resolve()[:4] == ((URL,), "from-file", "context lab", None)
+    assert Path(resolve().token_file).read_text().strip() == "from-file"
     monkeypatch.setenv("DEPALMA_CONTEXT", "other")
     assert resolve().origin == "context other"
     monkeypatch.setenv("DEPALMA_MASTERS", "http://a:1/, http://b:2")

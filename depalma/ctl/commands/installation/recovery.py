@@ -89,11 +89,12 @@ def restore(
     from depalma.master.backup.restoring import restore_cluster_file, restore_secrets
 
     session: CliSession = context.obj
-    choice = choose(copy, config.load(file).cluster if file.exists() else "", session.warn)
+    wanted = config.load(file) if file.exists() else None
+    places = [Path(wanted.settings.backup_dir).expanduser()] if wanted and wanted.settings.backup_dir else []
+    choice = choose(copy, wanted.cluster if wanted else "", session.warn, places)
     if choice.alternative:
         session.warn(choice.alternative)
-    age = f", saved {duration(time.time() - choice.manifest.saved_at)} ago" if choice.manifest else ""
-    session.narrate(f"restoring {choice.path}{age}")
+    session.narrate(f"restoring {choice.path}, saved {duration(time.time() - choice.manifest.saved_at)} ago")
     choice = dataclasses.replace(choice, above=max(choice.above, above))
     if revoke_tokens:
         choice = dataclasses.replace(choice, access=without_tokens(choice.access))

@@ -1,4 +1,4 @@
-"""`snapshot`: saves the whole state, inspects a saved one, and starts a cluster from it."""
+"""`snapshot`: saves a backup as one file, inspects a backup, and starts a cluster from it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -28,8 +28,9 @@ if TYPE_CHECKING:
     from depalma.client.http.transport import Request
     from depalma.common.config import ClusterConfig
     from depalma.master.backup.master_directories import RestoreResult
+    from depalma.master.backup.saved_file import SavedFileWriter
     from depalma.master.backup.snapshot_inspection import Inspection
-    from depalma.master.blobs.backup import BlobWriter
+    from depalma.master.backup.spans import Span
 
 #: The timeout of each read during a download.
 _READ_S = 60.0
@@ -68,8 +69,8 @@ def snapshot() -> None:
 @snapshot.command(
     "save",
     examples=(
-        "depalmactl snapshot save lab.snap              # the state: jobs, hosts, code log",
-        "depalmactl snapshot save lab.snap --blobs      # and all large values that it names",
+        "depalmactl snapshot save lab.snap              # jobs, hosts, users, archive, audit log",
+        "depalmactl snapshot save lab.snap --blobs      # and all large values that these name",
     ),
 )
 @click.argument("file", type=_FILE, metavar="FILE")
@@ -80,10 +81,11 @@ def snapshot() -> None:
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
 @click.pass_obj
 def save(session: CliSession, file: Path, blobs: bool, for_others: bool, force: bool) -> None:
-    """Save the current state of the cluster to a file.
+    """Save a backup of the cluster to a file.
 
     FILE appears when it is complete and checked. Only you can read it, because it contains the arguments and variables
-    of jobs. Without --blobs, a restore also needs a master's `blobs` directory.
+    of jobs. With `--token-file secrets/token`, it also gets the cluster's secrets from that directory. Without --blobs,
+    a restore also needs a master's `blobs` directory.
 
     With --blobs, it names what it could not save. If that belongs to a kept job, the exit code is 1, and an existing
     FILE is not replaced.
@@ -92,39 +94,45 @@ def save(session: CliSession, file: Path, blobs: bool, for_others: bool, force: 
         raise failures.Failure(f"{file} exists; --force replaces it", code="exists")
     if blobs and for_others:
         raise click.UsageError("--blobs and --for-others exclude each other: blobs are arguments, results and code")
+    from depalma.master.backup.choice import find
     from depalma.master.backup.manifest import NOT_STORED_YET
     from depalma.master.backup.secrets_removal import remove_secrets
     from depalma.master.backup.snapshot_inspection import inspect
 
     # This quick request fails early if there is no leader. The download has a long timeout.
     session.run(code_routes.status())
+    request = snapshot_routes.download_request() if for_others else snapshot_routes.backup_request()
     reasons: list[str] = []
     with _temporary(file) as temporary:
-        with temporary.open("r+b") as opened:
-            _download(session, snapshot_routes.download_request(), opened)
+        with temporary.open("wb") as opened:
+            opened.writelines(_download(session, request))
         if for_others:
             remove_secrets(temporary)
-        found = inspect(temporary)
-        if blobs and found.blobs_missing:
-            reasons = _append_blobs(session, temporary, [digest for owner in found.lacks for digest in owner.blobs])
-            found = inspect(temporary)
-        has_failed = blobs and any(owner.is_kept for owner in found.lacks)
-        if has_failed and file.exists():
+        else:
+            reasons = _complete(session, temporary, with_blobs=blobs)
+        saved = find(temporary, "", session.warn)
+        found, unreadable = inspect(saved.snapshot, saved.blobs), saved.manifest.unreadable
+        lacks_kept_data = blobs and any(owner.is_kept for owner in found.lacks)
+        if (lacks_kept_data or unreadable) and file.exists():
             file = file.with_name(f"{file.name}.failed")
         sync_to_disk(temporary)
         temporary.rename(file)
         sync_to_disk(file.parent)
     value = {**_fields(found), "file": str(file)}
     show_value(session, value, _lines(value), key="file")
+    if not (for_others or saved.secrets):
+        session.narrate("the file lacks the cluster's secrets, so keep a copy of the directory `secrets`")
     if not (blobs or for_others):
         _tell_blobs(session, value)
     if blobs and found.lacks:
         owners = listed(["kept " * owner.is_kept + owner.name for owner in found.lacks], limit=10)
         reasons += [NOT_STORED_YET] * any(owner.has_unstored_files for owner in found.lacks)
         message = f"{file} lacks data of {owners}, and has all the rest: {'; '.join(reasons[:3])}"
-        if has_failed:
+        if lacks_kept_data:
             raise failures.Failure(message, code="blobs_missing")
         session.warn(message)
+    if unreadable:
+        raise failures.Failure(f"{file} lacks {' and '.join(unreadable)}, but can be restored", code="damaged")
 
 
 @contextmanager
@@ -139,72 +147,94 @@ def _temporary(file: Path) -> Iterator[Path]:
         temporary.unlink(missing_ok=True)
 
 
-def _download(session: CliSession, request: Request, into: BinaryIO) -> int:
-    """Streams the body of an answer into a file, and returns its length.
+def _download(session: CliSession, request: Request) -> Iterator[bytes]:
+    """Yields the body of an answer. Errors: Rejected, and Failure if it breaks off."""
+    from depalma.client.http.connections import FAILURES
 
-    Errors: Rejected, and Failure if the body is shorter than announced.
-    """
     stream = session.connections.open_stream(request, deadline_s=session.timeout_s)
     try:
         stream.read_timeout(_READ_S)
-        wanted, got = int(stream.answer.headers.get("content-length", -1)), 0
-        while data := stream.read():
-            into.write(data)
-            got += len(data)
+        yield from iter(stream.read, b"")
+    except FAILURES as error:
+        message = f"the download of {request.path} broke off ({error}); try again"
+        raise failures.Failure(message, code="broken_off") from error
     finally:
         stream.close()
-    if got != wanted:
-        raise failures.Failure(
-            f"the download of {request.path} broke off after {got} of {wanted} bytes; try again", code="broken_off"
-        )
-    return got
 
 
-def _append_blobs(session: CliSession, file: Path, digests: Sequence[str]) -> list[str]:
-    """Downloads blobs, and the further blobs (attachments) that they refer to, and appends all to a snapshot file.
+def _complete(session: CliSession, file: Path, *, with_blobs: bool) -> list[str]:
+    """Adds what the leader does not send to a saved file: secrets and blobs. Returns why any blobs are left out."""
+    from msgspec.structs import replace
+
+    from depalma.common import config
+    from depalma.master.backup.saved_file import SavedFileWriter, cut_off_manifest
+    from depalma.master.backup.saving import secrets_of
+
+    made, files = cut_off_manifest(file)
+    with file.open("r+b") as opened:
+        opened.seek(0, os.SEEK_END)
+        writer = SavedFileWriter(opened)
+        if made.cluster_file and (secrets := _secrets_directory(session)):
+            saved = config.parse(files[made.cluster_file].read_bytes().decode())
+            ids = [master.id for master in saved.masters]
+            made = replace(made, secrets=secrets_of(saved, ids, secrets, writer.add_bytes))
+        reasons = _add_blobs(session, writer, files[made.snapshot]) if with_blobs else []
+        writer.finish(made)
+    return reasons
+
+
+def _secrets_directory(session: CliSession) -> Path | None:
+    """Returns the cluster's directory of secrets, if the session's token is the shared one out of that directory.
+
+    No master sends its secrets: with them, an administrator would keep access after their token is revoked.
+    """
+    from depalma.common.security.secret_files import TOKEN_FILES
+
+    token, named = session.connection.token, session.connection.token_file
+    directory = Path(named).parent
+    if not (named and all((directory / name).exists() for name in TOKEN_FILES)):
+        return None
+    # The leader has accepted the token, so these are not the secrets of another cluster.
+    return directory if (directory / "token").read_bytes().strip() == token.encode() else None
+
+
+def _add_blobs(session: CliSession, writer: SavedFileWriter, snapshot: Span) -> list[str]:
+    """Downloads the blobs of a state into a saved file, with the further blobs (attachments) that they refer to.
 
     A blob that cannot be read, or for which the disk has no room, is skipped. Returns the reasons for that.
     """
     from depalma.errors import HoldersSilent, Rejected
-    from depalma.master.blobs.attached import table_in_file
-    from depalma.master.blobs.backup import BlobWriter
+    from depalma.master.backup.snapshot_inspection import inspect
     from depalma.model.data.attachments import digests_in
 
+    digests = [digest for owner in inspect(snapshot, {}).lacks for digest in owner.blobs]
     wanted, seen, reasons = list(dict.fromkeys(digests))[::-1], set(digests), []
-    with file.open("r+b") as snapshot_file:
-        snapshot_file.seek(0, os.SEEK_END)
-        writer = BlobWriter(snapshot_file)
-        while wanted:
-            try:
-                offset = _append_blob(session, writer, wanted.pop(), file.parent)
-            except (Rejected, HoldersSilent) as error:
-                if isinstance(error, Rejected) and error.code not in ("unknown_blob", "too_large"):
-                    raise
-                reasons.append(str(error))
-                continue
-            snapshot_file.flush()
-            attached = digests_in(table_in_file(snapshot_file, offset)) - seen
-            seen |= attached
-            wanted += sorted(attached)
-        writer.finish()
+    while wanted:
+        try:
+            added = _add_blob(session, writer, wanted.pop(), snapshot.path.parent)
+        except (Rejected, HoldersSilent) as error:
+            if isinstance(error, Rejected) and error.code not in ("unknown_blob", "too_large"):
+                raise
+            reasons.append(str(error))
+            continue
+        attached = digests_in(added.table()) - seen
+        seen |= attached
+        wanted += sorted(attached)
     return list(dict.fromkeys(reasons))
 
 
-def _append_blob(session: CliSession, writer: BlobWriter, digest: str, directory: Path) -> int:
-    """Downloads one blob into a file of this directory, and returns its offset there. Errors: Rejected, NoLeader."""
+def _add_blob(session: CliSession, writer: SavedFileWriter, digest: str, directory: Path) -> Span:
+    """Downloads one blob into a saved file of this directory, and returns where it is. Errors: Rejected, NoLeader."""
     from depalma.client.transfers import blobs
     from depalma.errors import Rejected
     from depalma.model.data.digests import is_chunked
 
     if not is_chunked(digest):
-        with tempfile.TemporaryFile(dir=directory) as blob:
-            length = _download(session, snapshot_routes.blob_request(digest, _READ_S), blob)
-            blob.seek(0)
-            return writer.add(digest, length, iter(lambda: blob.read(1 << 20), b""))
+        return writer.add_blob(digest, _download(session, snapshot_routes.blob_request(digest, _READ_S)))
     chunks = session.run(blobs.manifest(digest))
     if chunks.size_bytes > shutil.disk_usage(directory).free - _RESERVE_BYTES:
         raise Rejected(f"the disk of {directory.resolve()} has no room", code="too_large")
-    return writer.add(digest, chunks.size_bytes, blobs.pieces(chunks, session.call), chunks.encoded)
+    return writer.add_blob(digest, blobs.pieces(chunks, session.call), chunks.encoded)
 
 
 # ---------------------------------------------------------------- inspect
@@ -222,19 +252,17 @@ def inspect_command(session: CliSession, file: Path) -> None:
     This needs no cluster. It also reads automatic backups, and the snapshots in a master's `raft` directory. Given a
     directory, it reads the newest one. The exit code is 1 if the snapshot is damaged.
     """
-    from depalma.master.backup.choice import choose, is_backup
+    from depalma.master.backup.choice import find
     from depalma.master.backup.snapshot_inspection import inspect
 
-    if is_backup(file):
-        damage: list[str] = []
-        choice = choose(file, "", damage.append)
-        if choice.alternative:
-            session.warn(choice.alternative)
-        if damage:
-            raise failures.Failure(f"{'; '.join(damage)}. A restore would take {choice.path}", code="damaged")
-        value = {**_fields(inspect(choice.snapshot, choice.blobs, choice.blobs_on_hosts)), "file": str(choice.path)}
-    else:
-        value = _fields(inspect(file))
+    damage: list[str] = []
+    choice = find(file, "", damage.append)
+    if choice.alternative:
+        session.warn(choice.alternative)
+    if damage:
+        raise failures.Failure(f"{'; '.join(damage)}. A restore would take {choice.path}", code="damaged")
+    found = inspect(choice.snapshot, choice.blobs, choice.manifest.blobs_on_hosts)
+    value = {**_fields(found), "file": str(choice.path)}
     show_value(session, value, _lines(value), key="state_hash")
 
 
@@ -345,28 +373,29 @@ def restore_command(
     FILE may also be an automatic backup, or a directory of them. `cluster restore` does all these steps over ssh.
     """
     from depalma.common import config
-    from depalma.master.backup.choice import choose, is_backup
-    from depalma.master.backup.master_directories import Additions, restore
+    from depalma.master.backup.choice import choose
+    from depalma.master.backup.directory import DIRECTORY
     from depalma.master.backup.restoring import restore_masters, restore_secrets
     from depalma.master.backup.used_numbers import note_restore, numbered_above_all
 
     wanted = config.load(cluster_file)
     chosen, elsewhere = _chosen(wanted, ids)
     secrets = config.secrets_folder(cluster_file, wanted)
-    choice = choose(file, wanted.cluster, session.warn)
+    places = [master.directory / DIRECTORY for master in wanted.masters]
+    places += [Path(wanted.settings.backup_dir).expanduser()] if wanted.settings.backup_dir else []
+    # All masters must begin with equal states, and the machines of the others may find other backups in these places.
+    choice = choose(file, wanted.cluster, session.warn, [] if elsewhere else places)
     if choice.alternative:
         session.warn(choice.alternative)
     choice = dataclasses.replace(choice, above=max(choice.above, above))
     choice = numbered_above_all(choice, wanted, secrets, chosen, session.warn)
-    if is_backup(file):
-        session.narrate(f"restoring {choice.path}")
-        done = restore_masters(choice, wanted, chosen, session.warn, force=force)
-        if not secrets.exists():
-            restore_secrets(choice, cluster_file, session.narrate)
-            if elsewhere:
-                session.narrate(f"copy {secrets} to the machines of {listed(elsewhere)} first")
-    else:
-        done = restore(file, wanted, chosen, force=force, additions=Additions(above=choice.above))
+    session.narrate(f"restoring {choice.path}")
+    done = restore_masters(choice, wanted, chosen, session.warn, force=force)
+    # The file of `master recover` has only a state, and its cluster goes on with the secrets that are left.
+    if not secrets.exists() and (choice.secrets or choice.cluster_file):
+        restore_secrets(choice, cluster_file, session.narrate)
+        if elsewhere:
+            session.narrate(f"copy {secrets} to the machines of {listed(elsewhere)} first")
     note_restore(secrets, chosen, done.next_job, session.warn)
     value = {**_fields(done), "elsewhere": elsewhere}
     if session.structured:

@@ -1,9 +1,10 @@
-"""/v1/snapshot: the whole replicated state as a file, for backups."""
+"""/v1/backup and /v1/snapshot: a backup of the leader as one file, and the replicated state alone."""
 
 from __future__ import annotations
 
 import asyncio
 import os
+from functools import partial
 
 from aiohttp import web
 
@@ -21,6 +22,27 @@ STUCK_S = 60.0
 BLOBS_HELD_S = 3600.0
 
 
+async def backup(api: Api, request: web.Request) -> web.StreamResponse:
+    """Sends a backup with everything that was acknowledged before the request, as a tar that a restore takes.
+
+    It has the state, the archive, the audit log, the history and the cluster file. It has no blobs, and none of the
+    masters' tokens and keys. If the answer breaks off, a restore refuses the file.
+    """
+    if request.method == "HEAD":
+        return web.Response(content_type="application/octet-stream")
+    await api.services.barrier()
+    await api.record("snapshot.save")
+    response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
+    api.services.blobs.hold(BLOBS_HELD_S)  # the client fetches the blobs after the backup
+    try:
+        with api.services.blobs.freeing.paused(then_hold_s=BLOBS_HELD_S):
+            await api.services.send_backup(partial(_write, request, response))
+    except SnapshotFailed as error:
+        raise Problem("snapshot_failed", str(error), status=500) from error
+    await response.write_eof()
+    return response
+
+
 async def snapshot(api: Api, request: web.Request) -> web.StreamResponse:
     """Sends a snapshot with everything that was acknowledged before the request."""
     if request.method == "HEAD":
@@ -28,10 +50,8 @@ async def snapshot(api: Api, request: web.Request) -> web.StreamResponse:
     require_own_release(request.headers.get("User-Agent", ""), "to save a snapshot")  # The client reads it back.
     await api.services.barrier()
     await api.record("snapshot.save")
-    api.services.blobs.hold(BLOBS_HELD_S)  # the client fetches the blobs after the snapshot
     try:
-        with api.services.blobs.freeing.paused(then_hold_s=BLOBS_HELD_S):
-            path = await api.services.replica.snapshot()
+        path = await api.services.replica.snapshot()
     except SnapshotFailed as error:
         raise Problem("snapshot_failed", str(error), status=500) from error
     # Opened at once, so that it stays readable when a newer snapshot replaces it.
@@ -44,7 +64,7 @@ async def snapshot(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def _send(request: web.Request, descriptor: int, path: str) -> web.StreamResponse:
-    """Streams an open snapshot file, with its position in the log in the headers. Disconnects a reader that stalls."""
+    """Streams an open snapshot file, with its position in the log in the headers."""
     header = SnapshotReader(lambda offset, size: os.pread(descriptor, size, offset), path).header
     response = web.StreamResponse(
         headers={
@@ -54,26 +74,24 @@ async def _send(request: web.Request, descriptor: int, path: str) -> web.StreamR
         }
     )
     size = response.content_length = os.fstat(descriptor).st_size
-    await response.prepare(request)
     loop = asyncio.get_running_loop()
     for offset in range(0, size, CHUNK_BYTES):
-        data = await loop.run_in_executor(None, os.pread, descriptor, CHUNK_BYTES, offset)
-        try:
-            async with asyncio.timeout(STUCK_S):
-                await response.write(data)
-        except TimeoutError:
-            raise ConnectionResetError(f"the reader took nothing for {STUCK_S:g} s") from None
+        await _write(request, response, await loop.run_in_executor(None, os.pread, descriptor, CHUNK_BYTES, offset))
     await response.write_eof()
     return response
 
 
+async def _write(request: web.Request, response: web.StreamResponse, data: bytes) -> None:
+    """Sends the next bytes of an answer, and its headers before the first. Disconnects a reader that stalls."""
+    await response.prepare(request)
+    try:
+        async with asyncio.timeout(STUCK_S):
+            await response.write(data)
+    except TimeoutError:
+        raise ConnectionResetError(f"the reader took nothing for {STUCK_S:g} s") from None
+
+
 ROUTES = (
-    Route(
-        "GET",
-        "/v1/snapshot",
-        Permission.ADMIN,
-        snapshot,
-        Mode.LEADER,
-        "Save the whole state as a file for `snapshot restore`",
-    ),
+    Route("GET", "/v1/backup", Permission.ADMIN, backup, Mode.LEADER, "Save a backup as a file for `snapshot restore`"),
+    Route("GET", "/v1/snapshot", Permission.ADMIN, snapshot, Mode.LEADER, "Save only the replicated state as a file"),
 )
