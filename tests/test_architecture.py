@@ -135,7 +135,7 @@ MAY_IMPORT = {
     "backup": "audit blob_files blobs client config consensus deploy files history jobarchive security state",
     "daemon": "api audit backup blobs config consensus event_loop files history http_server jobarchive leader "
     "loop_errors scheduler security state web",
-    "ctl": "backup blobs client config deploy files joining local security shipping streams",
+    "ctl": "backup client config deploy files joining local security shipping streams",
     "testing": "backup consensus scheduler state",
     "__main__": "daemon",
     "__init__": "client daemon integrations local shipping",

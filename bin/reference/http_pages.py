@@ -32,7 +32,7 @@ SECTIONS = {
     "Order of jobs": "order limits quotas shares",
     "Users": "whoami users sign-ins audit",
     "Webhooks and mail": "webhooks mail",
-    "Masters": "masters snapshot slurm healthz readyz metrics openapi.json ui",
+    "Masters": "masters backup snapshot slurm healthz readyz metrics openapi.json ui",
 }
 PUBLIC_ROUTES = [
     route for route in ROUTES if route.path != "/" and not route.path.startswith(("/internal/", "/v1/agent"))

@@ -30,6 +30,7 @@ from depalma.master.api.routes.users import note_uses
 from depalma.master.backup.master_directories import restore
 from depalma.master.backup.secrets_removal import remove_secrets
 from depalma.master.backup.snapshot_inspection import inspect, load
+from depalma.master.backup.spans import Span
 from depalma.master.state import commands as c
 from depalma.master.state.snapshot import codec
 from depalma.master.state.snapshot.new_cluster import begin_anew
@@ -250,12 +251,13 @@ async def test_a_snapshot_for_others_has_no_secret(lab: Lab, tmp_path: Path) -> 
         return [secret for secret in (*secrets, *lab.tokens.values()) if secret.encode() in data]
 
     assert found() == secrets
-    before = inspect(file)
+    before = inspect(Span.whole(file), {})
     remove_secrets(file)
     assert found() == []
-    assert (inspect(file).jobs, inspect(file).tasks) == (before.jobs, before.tasks)
+    after = inspect(Span.whole(file), {})
+    assert (after.jobs, after.tasks) == (before.jobs, before.tasks)
     with pytest.raises(DepalmaError, match="was saved --for-others"):
-        restore(file, lab.bench.master.config, ["m1"], force=False)
+        restore(Span.whole(file), lab.bench.master.config, ["m1"], force=False)
 
 
 async def test_refusals_and_logs_quote_no_secret(lab: Lab, caplog: pytest.LogCaptureFixture, monkeypatch: Any) -> None:
