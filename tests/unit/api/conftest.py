@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -29,6 +29,7 @@ from depalma.consensus.snapshot_format import Header
 from depalma.master.api.event_loop_lag import EventLoopLag
 from depalma.master.api.listener import Listener
 from depalma.master.audit.log import AuditArchive
+from depalma.master.backup.sending import send_backup
 from depalma.master.blobs.service import BlobService, BlobStore
 from depalma.master.history.cluster_history import ClusterHistory
 from depalma.master.jobarchive.archive import ArchiveLimits, JobArchive
@@ -162,6 +163,9 @@ class OneMaster:
     @property
     def leading(self) -> bool:
         return self.replica.is_leader
+
+    async def send_backup(self, send: Callable[[bytes], Awaitable[None]]) -> None:
+        await send_backup(self.config, self.master_id, await self.replica.snapshot(), self.state, send)
 
     def refused_requests(self) -> dict[str, int]:
         return {"plain_text": 3}
