@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from functools import partial
 
 from aiohttp import web
@@ -30,15 +32,9 @@ async def backup(api: Api, request: web.Request) -> web.StreamResponse:
     """
     if request.method == "HEAD":
         return web.Response(content_type="application/octet-stream")
-    await api.services.barrier()
-    await api.record("snapshot.save")
     response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
-    api.services.blobs.hold(BLOBS_HELD_S)  # the client fetches the blobs after the backup
-    try:
-        with api.services.blobs.freeing.paused(then_hold_s=BLOBS_HELD_S):
-            await api.services.send_backup(partial(_write, request, response))
-    except SnapshotFailed as error:
-        raise Problem("snapshot_failed", str(error), status=500) from error
+    async with _saving(api):
+        await api.services.send_backup(partial(_write, request, response))
     await response.write_eof()
     return response
 
@@ -48,12 +44,8 @@ async def snapshot(api: Api, request: web.Request) -> web.StreamResponse:
     if request.method == "HEAD":
         return web.Response(content_type="application/octet-stream")
     require_own_release(request.headers.get("User-Agent", ""), "to save a snapshot")  # The client reads it back.
-    await api.services.barrier()
-    await api.record("snapshot.save")
-    try:
+    async with _saving(api):
         path = await api.services.replica.snapshot()
-    except SnapshotFailed as error:
-        raise Problem("snapshot_failed", str(error), status=500) from error
     # Opened at once, so that it stays readable when a newer snapshot replaces it.
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
@@ -61,6 +53,19 @@ async def snapshot(api: Api, request: web.Request) -> web.StreamResponse:
     finally:
         # In a thread: if the file was replaced meanwhile, closing it frees its disk space, which takes time.
         await asyncio.get_running_loop().run_in_executor(None, os.close, descriptor)
+
+
+@asynccontextmanager
+async def _saving(api: Api) -> AsyncIterator[None]:
+    """Records a save in the audit log, and keeps the blobs that its state names, which the client fetches later."""
+    await api.services.barrier()
+    await api.record("snapshot.save")
+    api.services.blobs.hold(BLOBS_HELD_S)
+    try:
+        with api.services.blobs.freeing.paused(then_hold_s=BLOBS_HELD_S):
+            yield
+    except SnapshotFailed as error:
+        raise Problem("snapshot_failed", str(error), status=500) from error
 
 
 async def _send(request: web.Request, descriptor: int, path: str) -> web.StreamResponse:
