@@ -89,6 +89,17 @@ HOMES = {
 }
 #: Small modules of values that every package may import.
 SHARED = ("errors", "items", "model", "back_off", "own_variables")
+#: The top of the package, from the ground up. Each name imports only from the floors below its own.
+FLOORS = (
+    "errors items",
+    "model",
+    "common",
+    "accounting archive consensus shipping",
+    "client",
+    "agent master",
+    "deploy integrations monitor remote testing",
+    "ctl",
+)
 #: Each part may import it, and does so where an old form comes in.
 UPGRADES = "upgrades"
 #: Each part (see `part_of_name`), and the further ones that it may import, also for annotations. A part imports
@@ -103,6 +114,7 @@ MAY_IMPORT = {
     "loop_errors": "",
     "http_server": "",
     "request_trace": "",
+    "preflight": "",
     "files": "",
     "archive": "files",
     "accounting": "",
@@ -121,8 +133,7 @@ MAY_IMPORT = {
     "client": "files images request_trace security shipping streams",
     "integrations": "client shipping",
     "local": "client config security",
-    "deploy": "client config files joining local security service",
-    "agent": "blob_files config deploy event_loop files http_server images joining loop_errors security service "
+    "agent": "blob_files config event_loop files http_server images joining loop_errors preflight security service "
     "shipping streams",
     "monitor": "agent",
     "remote": "agent config files joining security",
@@ -134,9 +145,10 @@ MAY_IMPORT = {
     "api": "audit blob_files blobs config consensus event_loop files history http_server images jobarchive joining "
     "leader request_trace scheduler security shipping state",
     "web": "api consensus http_server security",
-    "backup": "audit blob_files blobs client config consensus deploy files history jobarchive security state",
+    "backup": "audit blob_files blobs client config consensus files history jobarchive security state",
     "daemon": "api audit backup blobs config consensus event_loop files history http_server jobarchive leader "
     "loop_errors scheduler security state web",
+    "deploy": "backup blobs client config consensus files joining local security service state",
     "ctl": "backup client config deploy files joining local security shipping streams",
     "testing": "backup consensus scheduler state",
     "__main__": "daemon",
@@ -224,7 +236,7 @@ def part_of(path: Path) -> str:
 def part_of_name(name: str) -> str:
     """Returns the part that holds a dotted name: a name at the top, or a room of `common`, `master` or `deploy`."""
     _, first, second, *_ = *name.split("."), ""
-    is_room = first in ("common", "master") or (first == "deploy" and second in ("local", "service"))
+    is_room = first in ("common", "master") or (first == "deploy" and second == "local")
     return second if is_room else first
 
 
@@ -257,20 +269,34 @@ def test_a_part_imports_only_those_above_it(part: str) -> None:
     assert parts_imported_by(part).keys() <= set(above)
 
 
+def test_imports_run_only_to_lower_floors() -> None:
+    floor_of = {name: number for number, floor in enumerate(FLOORS) for name in floor.split()}
+    assert floor_of.keys() == {path.stem for path in PACKAGE.glob("[a-z]*")} - {"py", UPGRADES}
+
+    found = [
+        f"depalma/{name_of(path)}:{line} imports {name}"
+        for path in MODULES
+        if (own := module_name(path).split(".")[1:2]) and own[0] in floor_of
+        for line, name in imports_of(path, with_annotations=True)
+        if name.startswith("depalma.")
+        and (other := name.split(".")[1]) in floor_of.keys() - set(own)
+        and floor_of[other] >= floor_of[own[0]]
+    ]
+
+    assert not found, offences(found)
+
+
 def module_name(path: Path) -> str:
     return ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
 
 
-@pytest.mark.parametrize(
-    ("within", "with_annotations"),
-    [("", False), *((part, True) for part in ("agent/", "client/", "master/api/", "master/blobs/"))],
-)
-def test_no_modules_import_each_other_in_a_circle(within: str, with_annotations: bool) -> None:
-    """Imports inside functions count too: they only hide a circle. In some parts, so do those for annotations alone."""
-    paths = {module_name(path): path for path in MODULES if name_of(path).startswith(within)}
+def test_no_modules_import_each_other_in_a_circle() -> None:
+    """Imports inside functions or for annotations count too: they only hide a circle."""
+    # A simulated cluster and its nodes are one thing in two files.
+    paths = {module_name(path): path for path in MODULES if name_of(path) != "testing/node.py"}
     graph = graphlib.TopologicalSorter[str]()
     for module, path in paths.items():
-        for _, name in imports_of(path, with_annotations=with_annotations):
+        for _, name in imports_of(path, with_annotations=True):
             # The name is that of a module, or of something in a module.
             imported = name if name in paths else name.rpartition(".")[0]
             # The package has its version before it imports anything.

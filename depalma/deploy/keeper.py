@@ -33,6 +33,10 @@ from depalma import __version__
 from depalma.client.http.connections import FAILURES, HttpConnection
 from depalma.common.security.certificates import CA_FILE
 from depalma.common.security.trust import Trust
+from depalma.common.service import autostart, control, installation, launch, status
+from depalma.common.service.directory import MARK, Definition, Ending, ServiceDirectory, write
+from depalma.common.service.directory import clusters_directory as clusters_directory
+from depalma.common.service.supervisor import LONGEST_PAUSE_S, describe
 from depalma.deploy import agent_data, used_directories
 from depalma.deploy.local.processes import ProcessIdentity, alive, descendants, dismiss_monitors, identify, send
 from depalma.deploy.messages import (
@@ -45,10 +49,6 @@ from depalma.deploy.messages import (
     digest,
     encode,
 )
-from depalma.deploy.service import autostart, control, installation, launch, status
-from depalma.deploy.service.directory import MARK, Definition, Ending, ServiceDirectory, write
-from depalma.deploy.service.directory import clusters_directory as clusters_directory
-from depalma.deploy.service.supervisor import LONGEST_PAUSE_S, describe
 from depalma.errors import ConfigError
 
 MASTER_START_S, AGENT_START_S = 30.0, 1.0

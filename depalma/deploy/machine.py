@@ -27,6 +27,7 @@ from depalma import __version__
 from depalma.client.http.connections import FAILURES, HttpConnection
 from depalma.common.security.certificates import CA_FILE
 from depalma.common.security.trust import Trust
+from depalma.common.service import launch
 from depalma.deploy import joined_agents, keeper
 from depalma.deploy.joined_agents import JoinedAgent
 from depalma.deploy.keeper import RecordedDaemon
@@ -39,7 +40,6 @@ from depalma.deploy.messages import (
     decode_request,
     encode,
 )
-from depalma.deploy.service import launch
 
 #: A master has come up when it has served for so long without a break.
 STEADY_S = 2.0

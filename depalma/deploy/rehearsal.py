@@ -10,7 +10,7 @@ from depalma.deploy.messages import Rehearsal, decode_reply
 from depalma.deploy.plan import Machine
 from depalma.errors import DepalmaError
 
-_ON_MACHINE = "depalma.master.backup.before_upgrade"
+_ON_MACHINE = "depalma.deploy.masters.before_upgrade"
 #: A state may be of any size, and ssh notices a dead machine by itself.
 _TIMEOUT_S = 86_400.0
 #: What the pause of an upgrade takes beside the opening of the state: a stop, a start, an election and a heartbeat.
@@ -93,7 +93,7 @@ def _load_an_agent(fleet: Fleet, machines: Sequence[Machine]) -> None:
 
 
 def _ask(fleet: Fleet, master: Placed, action: str) -> Rehearsal:
-    """Runs an action of backup/before_upgrade.py on a master's machine. Errors: DepalmaError."""
+    """Runs an action of masters/before_upgrade.py on a master's machine. Errors: DepalmaError."""
     words = action, fleet.config.cluster, master.daemon.id
     done = fleet.run_module(master.machine, _ON_MACHINE, *words, timeout_s=_TIMEOUT_S)
     reply = decode_reply(done.output, Rehearsal)

@@ -149,16 +149,16 @@ class Uploads:
         return self._made[kind]
 
 
-def _program(name: str) -> bytes:
-    """Returns the source of a sibling module, preceded by its length, as the script _INSTALL reads it from stdin."""
-    text = Path(__file__).with_name(name).read_bytes()
+def _program(path: str) -> bytes:
+    """Returns a file of the package, preceded by its length, as the script _INSTALL reads it from stdin."""
+    text = (Path(__file__).parents[1] / path).read_bytes()
     return f"{len(text)}\n".encode() + text
 
 
 def _pack(file: Path, contents: Iterable[Path]) -> Path:
     """Writes a bundle to `file`: the program install.py, followed by a tar of the wheels."""
     with file.open("wb") as stream:
-        stream.write(_program("install.py"))
+        stream.write(_program("deploy/install.py"))
         with tarfile.open(fileobj=stream, mode="w|", dereference=True) as archive:
             for path in contents:
                 archive.add(path, arcname=path.name)
@@ -167,7 +167,7 @@ def _pack(file: Path, contents: Iterable[Path]) -> Path:
 
 def preflight(ssh: Ssh, python: str, needs: Needs) -> Findings:
     """Runs preflight.py on a machine, and returns what that machine lacks. Errors: HostFailed."""
-    done = ssh.run(_INSTALL, python, stdin=_program("preflight.py") + encode(needs))
+    done = ssh.run(_INSTALL, python, stdin=_program("common/preflight.py") + encode(needs))
     try:
         return msgspec.json.decode(done.output.partition(b"\n")[0], type=Findings)
     except msgspec.DecodeError:

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import msgspec
 
-from depalma.deploy.service import machine_marks
-from depalma.deploy.service.directory import write
+from depalma.common.service import machine_marks
+from depalma.common.service.directory import write
 
 _LAST_USE = "last-use.json"
 

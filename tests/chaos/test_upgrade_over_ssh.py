@@ -76,7 +76,7 @@ def test_an_upgrade_changes_nothing_or_goes_through_and_tasks_go_on(
         with as_upgrader(made.client()) as client, under_load(previous, variables_of(made), tmp_path, client) as load:
             made.environ["PYTHONPATH"] = str(breakable_release(tmp_path / "new"))
 
-            for module in ("depalma.master.backup.before_upgrade", "depalma.remote"):
+            for module in ("depalma.deploy.masters.before_upgrade", "depalma.remote"):
                 with broken(made, module, *"abc"):
                     rows, said = made.ctl("up", "--offline", code=1)
                 assert "nothing was changed" in said
@@ -195,7 +195,7 @@ def test_a_stopped_cluster_is_backed_up_before_its_upgrade_and_only_then(
         made.ctl("down")
 
         made.environ["PYTHONPATH"] = str(breakable_release(tmp_path / "new"))
-        with broken(made, "depalma.master.backup.before_upgrade", "a"):
+        with broken(made, "depalma.deploy.masters.before_upgrade", "a"):
             rows, said = made.ctl("up", "--offline", code=1)
         assert "nothing was changed" in said
         assert not any(pids(rows).values())

@@ -24,9 +24,10 @@ from depalma.client.client import Client
 from depalma.common import config as cluster_file
 from depalma.common.files.chunking import manifest_of
 from depalma.ctl.commands.diagnosis.doctor_storage import backup_findings
+from depalma.deploy.masters import on_machine
 from depalma.errors import DepalmaError
 from depalma.master.audit.log import AuditQuery
-from depalma.master.backup import on_machine, schedule, worker_process
+from depalma.master.backup import schedule, worker_process
 from depalma.master.backup.choice import choose
 from depalma.master.backup.copying import mount_point
 from depalma.master.backup.databases import export_archive

@@ -17,11 +17,11 @@ from msgspec.structs import replace
 from chaos.waiting import wait_until
 from depalma import Client
 from depalma.common import config as cluster_file
+from depalma.common.service import launch
 from depalma.deploy import plan
 from depalma.deploy.local.directory import free_ports
 from depalma.deploy.local.processes import alive, identify
 from depalma.deploy.messages import Action, DaemonReport, DaemonSpec, HelperReply, HelperRequest, decode_reply, encode
-from depalma.deploy.service import launch
 from tests.support.certificates import throwaway_secrets
 
 

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from chaos.waiting import wait_until
-from depalma.deploy.service import control, installation, launch, log_file, status
-from depalma.deploy.service.directory import Definition, Ending, ServiceDirectory
+from depalma.common.service import control, installation, launch, log_file, status
+from depalma.common.service.directory import Definition, Ending, ServiceDirectory
 
 
 @pytest.fixture

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from depalma.common.config import ClusterConfig, MasterConfig
+from depalma.deploy.masters.master_replacement import plan
 from depalma.errors import Rejected
-from depalma.master.backup.master_replacement import plan
 from depalma.model import MasterView
 
 _FIGURES = {"term": 1, "commit_index": 1, "applied_index": 1, "state_hash": "", "last_contact_s": 0, "version": ""}

@@ -8,8 +8,8 @@ import os
 from pathlib import Path
 
 from depalma.agent.directory.agent_directory import remove_recursively
+from depalma.common import preflight
 from depalma.common.config import HostConfig
-from depalma.deploy import preflight
 from depalma.errors import ConfigError
 from depalma.model.text.amounts import size_text
 

@@ -16,10 +16,10 @@ from depalma.agent.host import joining
 from depalma.common import config as cluster_file
 from depalma.common.config import HostConfig
 from depalma.common.joining import JoinString
-from depalma.deploy.service import autostart, control, installation, status, systemd, tools
-from depalma.deploy.service.directory import Definition, ServiceDirectory, clusters_directory, write
-from depalma.deploy.service.installation import agent_unit
-from depalma.deploy.service.systemd import quoted
+from depalma.common.service import autostart, control, installation, status, systemd, tools
+from depalma.common.service.directory import Definition, ServiceDirectory, clusters_directory, write
+from depalma.common.service.installation import agent_unit
+from depalma.common.service.systemd import quoted
 from depalma.errors import ConfigError
 
 #: Of a user's shell only these go to the agent, and so to everybody's tasks.

@@ -14,7 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from depalma.deploy import dependencies, machine, plan, preflight, release_upload, unlisted, wheels
+from depalma.common import preflight
+from depalma.deploy import dependencies, machine, plan, release_upload, unlisted, wheels
 from depalma.deploy.dependencies import RemotePython
 from depalma.deploy.fleet import with_shared_directories
 from depalma.deploy.messages import Findings

@@ -1,7 +1,7 @@
 """Machines that share a home directory find their own former directories, and no others."""
 
+from depalma.common.service import machine_marks
 from depalma.deploy import used_directories
-from depalma.deploy.service import machine_marks
 
 
 def test_a_directory_belongs_to_the_machine_and_cluster_that_have_used_it_last(tmp_path, monkeypatch):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from depalma.deploy.service import autostart, cron, log_file, machine_marks, supervisor
+from depalma.common.service import autostart, cron, log_file, machine_marks, supervisor
 
 
 def test_other_lines_of_a_crontab_stay_as_they_are() -> None:

@@ -37,7 +37,7 @@ def replace(
     unchanged, the master starts empty where it was, and a damaged log is moved aside. This makes the certificate,
     installs and starts the master over ssh, and waits until it has caught up.
     """
-    from depalma.master.backup.master_replacement import issue_certificates, replace_masters
+    from depalma.deploy.masters.master_replacement import issue_certificates, replace_masters
 
     issue_certificates(file)
     with deployment_of(session, file, ssh_config, autostart=not no_autostart, **rest) as deployment:
@@ -83,9 +83,9 @@ def restore(
     """
 
     from depalma.common import config
+    from depalma.deploy.masters.cluster_restore import restore_cluster
     from depalma.master.backup.access import without_tokens
     from depalma.master.backup.choice import choose
-    from depalma.master.backup.cluster_restore import restore_cluster
     from depalma.master.backup.restoring import restore_cluster_file, restore_secrets
 
     session: CliSession = context.obj

@@ -7,9 +7,9 @@ import signal
 import sys
 from pathlib import Path
 
-from depalma.deploy.service import control, status
-from depalma.deploy.service.directory import Definition, Ending, ServiceDirectory
-from depalma.deploy.service.supervisor import Supervisor
+from depalma.common.service import control, status
+from depalma.common.service.directory import Definition, Ending, ServiceDirectory
+from depalma.common.service.supervisor import Supervisor
 
 _VERBS = {
     "status": "say whether the daemon runs under its supervisor; exit code 1 if not",

@@ -10,8 +10,8 @@ import subprocess
 import time
 from pathlib import Path
 
-from depalma.deploy.service import log_file
-from depalma.deploy.service.directory import MARK, Definition, Ending, ServiceDirectory
+from depalma.common.service import log_file
+from depalma.common.service.directory import MARK, Definition, Ending, ServiceDirectory
 
 #: The exit codes after which a daemon is not restarted: it was told to stop, or was removed from the cluster. A wrong
 #: configuration is retried, since its cause may be a file or a name that appears late.

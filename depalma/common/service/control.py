@@ -9,8 +9,8 @@ import subprocess
 import time
 from collections.abc import Callable
 
-from depalma.deploy.service import autostart, log_file, systemd, tools
-from depalma.deploy.service.directory import Definition, Ending, ServiceDirectory
+from depalma.common.service import autostart, log_file, systemd, tools
+from depalma.common.service.directory import Definition, Ending, ServiceDirectory
 
 _START_S = 20.0
 #: The variables that cron sets. A daemon inherits only these, so that it gets the same environment by hand as at boot.

@@ -11,7 +11,7 @@ from typing import BinaryIO
 
 LIMIT_BYTES = 8 * 1024 * 1024
 STARTING = "starting the daemon"
-_NAME = "depalma.deploy.service"
+_NAME = "depalma.common.service"
 _LEVEL = re.compile(r"\S+ \S+ (DEBUG|INFO|WARNING|ERROR|CRITICAL) ")
 _LAST_LINES = 40
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from depalma.common.files.durable import replace_file, sync_to_disk
-from depalma.deploy.service import launch, machine_marks
+from depalma.common.service import launch, machine_marks
 
 #: Environment variable of every daemon and its children, with the daemon's directory: finds children that outlived it.
 MARK = "DEPALMA_DEPLOYED"

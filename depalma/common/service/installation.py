@@ -10,8 +10,8 @@ import zipfile
 from pathlib import Path
 
 from depalma.common.files import durable
-from depalma.deploy.service import autostart, launch, systemd
-from depalma.deploy.service.directory import Definition, ServiceDirectory, write
+from depalma.common.service import autostart, launch, systemd
+from depalma.common.service.directory import Definition, ServiceDirectory, write
 
 _SCRIPT = """\
 #!/bin/sh
@@ -23,7 +23,7 @@ case "$1" in boot | unit) # Python may be on a file system that comes late
 esac
 exec "$python" -I -S "$folder/service.pyz" "$folder" "$@"
 """
-_MAIN = "from depalma.deploy.service.command import main\n\nraise SystemExit(main())\n"
+_MAIN = "from depalma.common.service.command import main\n\nraise SystemExit(main())\n"
 
 
 def install(directory: ServiceDirectory, definition: Definition) -> Definition:
@@ -83,7 +83,7 @@ def _program() -> bytes:
     With its own copy, a service can also run a release that lacks this package, as after a rollback.
     """
     files = {"__main__.py": _MAIN.encode()}
-    for package in ("depalma", "depalma/common", "depalma/common/files", "depalma/deploy"):
+    for package in ("depalma", "depalma/common", "depalma/common/files"):
         files[f"{package}/__init__.py"] = b""
     for source in (Path(durable.__file__), *sorted(Path(__file__).parent.glob("*.py"))):
         files[source.relative_to(Path(__file__).parents[3]).as_posix()] = source.read_bytes()

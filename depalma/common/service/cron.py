@@ -6,8 +6,8 @@ import contextlib
 import shlex
 from pathlib import Path
 
-from depalma.deploy.service import tools
-from depalma.deploy.service.directory import clusters_directory, machine_lock
+from depalma.common.service import tools
+from depalma.common.service.directory import clusters_directory, machine_lock
 
 # All of it is inside `sh -c`, since a crontab may name another shell. Output would become mail.
 _QUIET = "exec >/dev/null 2>&1; "

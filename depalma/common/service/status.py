@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from depalma.deploy.service import log_file
-from depalma.deploy.service.directory import Ending, ServiceDirectory
-from depalma.deploy.service.supervisor import describe
+from depalma.common.service import log_file
+from depalma.common.service.directory import Ending, ServiceDirectory
+from depalma.common.service.supervisor import describe
 
 
 def how_it_ended(directory: ServiceDirectory, ending: Ending) -> str:

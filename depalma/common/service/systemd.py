@@ -8,8 +8,8 @@ import pwd
 import time
 from pathlib import Path
 
-from depalma.deploy.service import tools
-from depalma.deploy.service.directory import write
+from depalma.common.service import tools
+from depalma.common.service.directory import write
 
 STOP_S = 60
 _MANAGER_START_S = 15.0

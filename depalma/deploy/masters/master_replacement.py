@@ -17,9 +17,9 @@ from depalma.common.security.certificates import CA_FILE, CA_KEY_FILE, member_fi
 from depalma.common.security.trust import Trust
 from depalma.deploy import secret_upkeep
 from depalma.deploy.cluster import Deployment
+from depalma.deploy.masters.over_ssh import install_for, order_all
 from depalma.errors import ConfigError, DepalmaError, NoLeader, Rejected
 from depalma.master.backup.choice import Tell
-from depalma.master.backup.over_ssh import install_for, order_all
 from depalma.model import MasterView
 
 _LEADER_S = 15.0

@@ -10,7 +10,7 @@ import os
 import pwd
 from pathlib import Path
 
-from depalma.deploy.service import cron, systemd, tools
+from depalma.common.service import cron, systemd, tools
 
 
 def is_account_home() -> bool:

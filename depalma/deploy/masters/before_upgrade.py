@@ -1,6 +1,6 @@
 """What `cluster up` runs over ssh on a master's machine before it replaces that master (deploy/rehearsal.py).
 
-`python -m depalma.master.backup.before_upgrade ACTION CLUSTER ID` belongs to the new release, while the master may
+`python -m depalma.deploy.masters.before_upgrade ACTION CLUSTER ID` belongs to the new release, while the master may
 still run the old one. It writes nothing that this master reads, and prints a `Rehearsal` as its last line.
 """
 

@@ -11,10 +11,10 @@ import msgspec
 
 from depalma.deploy import secret_upkeep
 from depalma.deploy.cluster import Deployment
+from depalma.deploy.masters import on_machine
+from depalma.deploy.masters.on_machine import Action, Order, Report
 from depalma.errors import DepalmaError, Rejected
-from depalma.master.backup import on_machine
 from depalma.master.backup.choice import Choice
-from depalma.master.backup.on_machine import Action, Order, Report
 
 _TIMEOUT_S = 120.0
 #: A backup or a state may be of any size, and ssh notices a dead machine by itself.

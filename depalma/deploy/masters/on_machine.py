@@ -1,6 +1,6 @@
 """What `cluster restore` and `master replace` run over ssh in a master's directory.
 
-`python -m depalma.master.backup.on_machine` reads an order from stdin as a line of JSON, followed by the files that
+`python -m depalma.deploy.masters.on_machine` reads an order from stdin as a line of JSON, followed by the files that
 the order lists. It prints its report as one line.
 """
 

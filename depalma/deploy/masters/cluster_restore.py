@@ -18,10 +18,10 @@ import time
 from depalma.common import config as cluster_file
 from depalma.common.config import ClusterConfig, MasterConfig
 from depalma.deploy.cluster import Deployment
+from depalma.deploy.masters.over_ssh import install_for, order_all
 from depalma.errors import ConfigError, DepalmaError, Rejected
 from depalma.master.backup.choice import Choice, Tell
 from depalma.master.backup.master_directories import RestoreResult
-from depalma.master.backup.over_ssh import install_for, order_all
 from depalma.master.backup.used_numbers import note_restore, noted_restores
 
 
