@@ -157,9 +157,3 @@ TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
     ("suspended", "pruned"): _AS_UNSUSPENDED,
     ("cancelled", "pruned"): f"{_BROUGHT_BACK}, if {_PRUNED_WAITING}",
 }
-
-
-def transitions_markdown() -> str:
-    """Returns the legal changes of a task's state as the Markdown table that stands in DESIGN.md."""
-    rows = [f"| {start} | {end} | {cause} |" for (start, end), cause in TRANSITIONS.items()]
-    return "\n".join(["| from | to | by |", "|---|---|---|", *rows])

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import random
-from functools import cache
 from itertools import pairwise
 
 import pytest
 
-from depalma.master.state.handlers.graphs import check_acyclic, find_cycle, total_depth
+from depalma.master.state.handlers.graphs import check_acyclic, find_cycle
 from depalma.model import Dependency, JobSpec
 from depalma.model.jobs import MAX_GRAPH
 
@@ -48,14 +47,6 @@ def waits_for_itself(graph, job):
     return job in reached
 
 
-def naive_total_depth(graph):
-    @cache
-    def depth(job):
-        return max((depth(earlier) + 1 for earlier in graph[job]), default=0)
-
-    return sum(map(depth, graph))
-
-
 def test_random_graphs_agree_with_naive_references():
     generator, cyclic = random.Random(1), 0
     for _ in range(2000):
@@ -69,8 +60,6 @@ def test_random_graphs_agree_with_naive_references():
             cyclic += 1
             assert cycle[0] == cycle[-1]
             assert all(earlier in graph[job] for job, earlier in pairwise(cycle)), graph
-        else:
-            assert total_depth(graph) == naive_total_depth(graph), graph
     assert 500 < cyclic < 1500
 
 

@@ -11,7 +11,7 @@ import pytest
 import depalma.master.state
 from depalma import items
 from depalma.master.state import commands as c
-from depalma.master.state.task_states import TRANSITIONS, transitions_markdown
+from depalma.master.state.task_states import TRANSITIONS
 from depalma.model import Dependency, HostFacts, JobSpec, Payload, Report, TaskState
 from depalma.model.attempts import faults
 from depalma.model.attempts.faults import Fault
@@ -266,7 +266,6 @@ def test_the_table_speaks_of_known_states():
 
 
 def test_design_shows_the_table():
-    """DESIGN.md carries what `transitions_markdown` makes."""
     text = (Path(depalma.master.state.__file__).parent / "DESIGN.md").read_text()
 
-    assert transitions_markdown() in text
+    assert "".join(f"| {start} | {end} | {cause} |\n" for (start, end), cause in TRANSITIONS.items()) in text

@@ -151,11 +151,3 @@ def find_cycle(predecessors: _Predecessors) -> list[int]:
         cycle: list[int] = error.args[1]
         return cycle[::-1]  # graphlib lists each job before the one that waits for it
     return []
-
-
-def total_depth(predecessors: _Predecessors) -> int:
-    """Returns the sum, over all jobs, of the longest chain of jobs that each waits for. Errors: CycleError."""
-    depths: dict[int, int] = {}
-    for job in TopologicalSorter(predecessors).static_order():
-        depths[job] = max((depths[earlier] + 1 for earlier in predecessors.get(job, ())), default=0)
-    return sum(depths.values())
