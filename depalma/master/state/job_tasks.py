@@ -17,7 +17,6 @@ from depalma.master.state.task_states import (
     DONE_CODES,
     FAILED,
     LOST,
-    PRUNED,
     QUEUED,
     RUNNING,
     SUCCEEDED,
@@ -245,9 +244,9 @@ class JobTasks(JobRecord):
         """Cancels tasks that are queued or blocked."""
         self._end_waiting(positions, CANCELLED, at, reason, need)
 
-    def prune_blocked(self, positions: list[int], at: float, reason: str, need: UnmetNeed) -> None:
-        """Ends blocked tasks as pruned, because what they have waited for was."""
-        self._end_waiting(positions, PRUNED, at, reason, need)
+    def cut_short_blocked(self, positions: list[int], code: int, at: float, reason: str, need: UnmetNeed) -> None:
+        """Ends blocked tasks in the state `code`, in which what they have waited for was cut short."""
+        self._end_waiting(positions, code, at, reason, need)
 
     def fail_queued(self, positions: list[int], at: float, error: str) -> None:
         """Fails one or more queued tasks without an attempt."""

@@ -29,6 +29,7 @@ from depalma.model import FINAL_STATES
 from depalma.model.api.quotes import NO_QUOTES, Quotes
 from depalma.model.machines.gpu_fractions import given
 from depalma.model.submission.reads import stamps_bytes
+from depalma.model.task_states import counts_of
 
 #: Hosts that are named one by one.
 _MAX_HOSTS = 100
@@ -148,9 +149,10 @@ def _job_lines(state: ClusterState, job: Job, quotes: Quotes) -> list[str]:
     counts = job.counts()
     alone = job.total == 1 and not job.open
     if job.is_final:
+        early = "".join(f", {number} {word}" for word in counts_of("cut_short") if (number := getattr(counts, word)))
         lines = [
             f"{job.state()}: {counts.succeeded} of {counts.total} tasks succeeded, {counts.failed} failed, "
-            f"{counts.cancelled} cancelled, {counts.lost} lost" + (f", {counts.pruned} pruned" if counts.pruned else "")
+            f"{counts.cancelled} cancelled, {counts.lost} lost{early}"
         ]
         if job.cancelled:
             lines.append(_cancel_line(job))

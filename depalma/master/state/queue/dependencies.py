@@ -21,7 +21,7 @@ from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, inher
 from depalma.master.state.queue.sources import add_sources, awaited_results, check_sources, follow_results
 from depalma.master.state.queue.waiters import Dependents
 from depalma.master.state.steps import Steps, at_once, batches
-from depalma.master.state.task_states import BLOCKED, CUT_SHORT_CODES, PRUNED, WORDS
+from depalma.master.state.task_states import BLOCKED, CUT_SHORT_CODES, WORDS
 from depalma.master.state.unmet_needs import UnmetNeed
 from depalma.model import Dependency, JobSpec
 from depalma.model.data.each_file import giver_of
@@ -222,7 +222,7 @@ def _follow_end(state: ClusterState, source: Job, at: float) -> Steps[dict[int, 
 
 def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, seen: int, at: float) -> Steps[None]:
     """Applies the source's completions after the first `seen` to the job's tasks of equal index: each has its
-    dependency met, or is cancelled. One that waits for the success of a pruned task is pruned with it.
+    dependency met, or is cancelled. One that waits for the success of a task that was cut short ends like it.
     """
     if not job.blocked:
         return
@@ -233,7 +233,7 @@ def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, se
         waiting = [index - job.first for index in ended if job.masks[index - job.first] & bit]
         for code, positions in groupby(waiting, lambda position: source.states[position + shift]):
             if code in CUT_SHORT_CODES and one.when == "ok":
-                _prune_with(state, job, list(positions), source, at)
+                _cut_short_with(state, job, list(positions), source, code, at)
             elif WORDS[code] in _MEETS[one.when]:
                 for position in positions:
                     job.met_by_task(position, bit)
@@ -244,11 +244,12 @@ def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, se
     cancelled.add_events()
 
 
-def _prune_with(state: ClusterState, job: Job, positions: list[int], source: Job, at: float) -> None:
-    """Ends blocked tasks as pruned: they might fail for want of what their trials never wrote."""
-    job.prune_blocked(positions, at, f"task {source.id}.{OWN_INDEX} was pruned", UnmetNeed("same_task", source.id))
+def _cut_short_with(state: ClusterState, job: Job, positions: list[int], source: Job, code: int, at: float) -> None:
+    """Ends blocked tasks in the state of their sources: they might fail for want of what those never wrote."""
+    reason = f"task {source.id}.{OWN_INDEX} {STATES[WORDS[code]].verb}"
+    job.cut_short_blocked(positions, code, at, reason, UnmetNeed("same_task", source.id))
     refs = tuple((job.id, job.first + position, 0) for position in positions)
-    state.events.add("task.finished", at, refs=refs, words=bytes([PRUNED]) * len(refs))
+    state.events.add("task.finished", at, refs=refs, words=bytes([code]) * len(refs))
 
 
 def _apply_end(state: ClusterState, job: Job, one: Dependency, source: Job, at: float) -> Steps[None]:

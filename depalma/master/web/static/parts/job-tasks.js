@@ -1,6 +1,6 @@
 // The tasks of a job: a row for each if they are few, and otherwise a map that is zoomed by a click, and a list.
 
-import { count as countOf, duration, number, time } from "../core/format.js";
+import { capital, count as countOf, duration, number, time } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href, navigate } from "../core/router.js";
@@ -88,7 +88,8 @@ export function TaskList({ job, query }) {
     <${TaskTable} label="Task list" columns=${Object.values(TASK)} rows=${tasks} empty="No such tasks." />
     <${Onward} name="after" next=${more ? tasks.at(-1)?.index : null} />
   `;
-  const options = job.tasks.pruned ? [...STATES, [statesOf("cut_short").join(), "Pruned"]] : STATES;
+  const cutShort = statesOf("cut_short").filter((state) => job.tasks[state]);
+  const options = [...STATES, ...cutShort.map((state) => [state, capital(wordOf(state))])];
   const states = html`<${Choice} name="state" label="State" options=${options} resets=${["after"]} />`;
   const command = ctl("show", job.id, flags({ tasks: query.state?.split(",")[0] }));
   return html`<${Card} title="Task list" tools=${states} command=${command}>${loaded(view, show)}<//>`;
