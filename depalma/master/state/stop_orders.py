@@ -26,5 +26,7 @@ def stop_orders_of(job: Job, index: int) -> Iterator[StopOrder]:
         yield StopOrder("cancelled", "job cancelled")
     if job.gangs and (run := job.gangs.get(gang_of(job, index))) and run.ending:
         # The checkpoint of an evicted member counts only if the others save theirs too.
-        yield StopOrder("cancelled", run.ending, warn=bool(job.spec.checkpoint) and not job.is_cancelled(index))
+        warn = bool(job.spec.checkpoint) and not job.is_cancelled(index)
+        if not (warn and job.stop_reason(index, "moved")):  # A requeued member is ended at once, with no time to save.
+            yield StopOrder("cancelled", run.ending, warn)
     yield from job.running[index].stop_orders

@@ -124,6 +124,15 @@ def test_a_gang_that_succeeds(bench):
     assert (states(job), job.gangs, job.state()) == (["succeeded"] * 2, {}, "succeeded")
 
 
+def test_a_member_that_is_requeued_gets_no_warning_when_another_has_ended_first(bench):
+    """It would be told to save, and get its SIGTERM in the same moment."""
+    job = started(bench, checkpoint="ckpt")
+    bench.ok(c.RequeueTasks("requeue", job.id, None, bench.now))
+    end(bench, job, 0, "moved")
+    assert rest_of_gangs(job) == [1]
+    assert [(order.outcome, order.warn) for order in stop_orders_of(job, 1)] == [("moved", False)]
+
+
 def test_a_lost_host_ends_the_rest_and_all_run_again(bench):
     """Also those that had succeeded; it is one loss for the gang, whoever was lost."""
     job = started(bench, 4, lost_retries=1)
