@@ -190,8 +190,10 @@ async def test_no_read_shows_an_environment_or_the_command_lines_of_others(
     await fill_with_quotes(lab)
     reads = [route for route in ROUTES if route.method == "GET" and route.permission.roles]
     paths = {path_of(route, job) for route in reads for job in range(1, 7)} | {"/v1/jobs?all=1"}
-    paths = {path for path in paths if not path.endswith(("/snapshot", "/logs", "/output", "/openapi.json"))}
+    paths = {path for path in paths if not path.endswith(("/logs", "/output", "/openapi.json"))}
     for who in ("vic", "bob", "ann", "ada"):
+        if who == "ada":  # An administrator may save the whole state.
+            paths -= {"/v1/snapshot", "/v1/backup"}
         replies = await asyncio.gather(*(lab.raw(who, "GET", path) for path in paths))  # some wait for a host
         answers = {path: reply[1] for path, reply in zip(paths, replies, strict=True)}
         everything = "".join(answers.values()) + caplog.text
