@@ -344,13 +344,15 @@ def test_locked_requirements_reach_a_host_without_an_index(
             monkeypatch.setenv(name, value)
         cluster = fresh_cluster(masters=1, agents=2, settings={"lease_s": 60})
         cluster.kill("h2", signal.SIGTERM)
+        with cluster.client() as client:  # h2 is off, and later needs these packages for the command.
+            client.add_code("one.py", requirements="one.txt", timeout_s=200)
+            client.run_on_hosts(["python", "-c", "import pie"], timeout_s=200)
         with monkeypatch.context() as of_h2:
             dead_proxy.bind(("127.0.0.1", 0))  # It does not listen, so h2 can download nothing.
             of_h2.setenv("http_proxy", f"http://127.0.0.1:{dead_proxy.getsockname()[1]}")
             of_h2.setenv("no_proxy", "")
             cluster.restart("h2")
         with cluster.client() as client:
-            assert client.add_code("one.py", requirements="one.txt", timeout_s=200).acknowledged == ("h1", "h2")
             assert [apple_on("h1"), apple_on("h2")] == ["2.0", "2.0"]
 
             make_wheel(tmp_path / "index/apple", "apple", "3.0")
@@ -358,12 +360,12 @@ def test_locked_requirements_reach_a_host_without_an_index(
             client.add_code("one.py", requirements="one.txt", timeout_s=200)
             assert apple_on("h2") == "2.0"
 
-            with pytest.raises(BadRequirements, match=r"(?s)cannot be locked.*apple<1"):
+            with pytest.raises(BadRequirements, match=r"(?s)of one.py and two.py cannot be locked.*apple<1"):
                 client.add_code("two.py", requirements="bad.txt")
             write(tmp_path, {"bad.txt": f"lib @ {write(tmp_path / 'lib', library('lib')).as_uri()}"})
             with pytest.raises(BadRequirements, match="lib is a directory of this machine"):
                 client.add_code("two.py", requirements="bad.txt")
-            assert client.add_code("two.py", requirements="two.txt", timeout_s=200).index == 3
+            assert client.add_code("two.py", requirements="two.txt", timeout_s=200).index == 4
 
     cluster.kill("h1", signal.SIGTERM)
     for part in ("code", "trees", "blobs"):

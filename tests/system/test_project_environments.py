@@ -107,7 +107,7 @@ def test_an_installed_environment_needs_no_index(
         for host in ("h1", "h2"):
             assert output_of(later.command(command, project=project, on_host=host)) == "1.0"
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache of cleo"))
-    with user_of(cluster, "cleo") as other, pytest.raises(ConfigError, match="neither the hosts nor this machine"):
+    with user_of(cluster, "cleo") as other, pytest.raises(ConfigError, match="a package that this machine"):
         other.command(command, project=project)
 
 

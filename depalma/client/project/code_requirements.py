@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -14,20 +15,21 @@ from msgspec.structs import replace
 from depalma.client.api_call import ApiCall
 from depalma.client.functions import python_version
 from depalma.client.project.cache import CacheEntry
-from depalma.client.project.fetching import Fetcher
+from depalma.client.project.fetching import Fetcher, likely_platform
 from depalma.client.project.request import ProjectError, ProjectRequest
 from depalma.client.project.resolving import resolve
 from depalma.client.project.sending import ask_hosts, upload_packages
 from depalma.client.routes.hosts import hosts
 from depalma.client.transfers import blobs
 from depalma.model.software.code_tree import CodeLock
+from depalma.model.software.environments import EnvironmentCheck, PlatformNeeds
 from depalma.model.software.requirements import BadRequirements
 
 
-def store_lock(files: Mapping[str, bytes], tell: Callable[[str], None]) -> ApiCall[CodeLock]:
-    """Resolves requirements files, which are given by digest, into one lock for the Python that most hosts have.
+def store_lock(files: Mapping[str, bytes], names: Mapping[str, str], tell: Callable[[str], None]) -> ApiCall[CodeLock]:
+    """Resolves requirements files into one lock for the Python that most hosts have, and stores all its packages.
 
-    Errors: BadRequirements, Rejected, NoLeader.
+    `files` and the `names` of their code are by digest. Errors: BadRequirements, Rejected, NoLeader.
     """
     pythons = Counter(host["python"] for host in (yield from hosts()) if host["python"])
     python = pythons.most_common(1)[0][0] if pythons else python_version()
@@ -43,11 +45,19 @@ def store_lock(files: Mapping[str, bytes], tell: Callable[[str], None]) -> ApiCa
             if resolution.own_packages:  # Those of a project travel in its snapshot.
                 raise ProjectError(f"{resolution.own_packages[0].name} is a directory of this machine; add it as code")
             fetcher = Fetcher(request, resolution, entry, tell)
-            # All hosts install at once, so none gets the files from another. They use their agents' Pythons.
-            needs = yield from ask_hosts(replace(fetcher.question(), python="", of_each_host=True))
-            paths = fetcher.fetch(needs).files | resolution.local_files
+            # A host that is off today, or joins later, may have no index and needs these files all the same.
+            urls, asked = fetcher.question().urls, (yield from ask_hosts(EnvironmentCheck()))
+            platforms = [(each.machine, each.libc) for each in asked.platforms] or [likely_platform()]
+            needs = tuple(PlatformNeeds(machine, libc, urls, needs_python=False) for machine, libc in platforms)
+            paths = fetcher.fetch(replace(asked, platforms=needs)).files | resolution.local_files
         except ProjectError as error:
-            raise BadRequirements(f"the requirements of the code log cannot be locked: {error}") from None
+            raise BadRequirements(_refusal(str(error), names)) from None
         wheels = yield from upload_packages(paths, entry.downloads)
     environment = yield from blobs.upload(msgspec.json.encode(resolution.environment), for_masters=True)
     return CodeLock(tuple(sorted(files)), python, environment.digest, wheels.digest if wheels else "")
+
+
+def _refusal(cause: str, names: Mapping[str, str]) -> str:
+    """Says why there is no lock, with the names of the code in place of its temporary files."""
+    cause = re.sub(r"[^\s`'\"]*([0-9a-f]{64})\.txt", lambda file: f"requirements of {names.get(file[1])}", cause)
+    return f"the requirements of {' and '.join(sorted(names.values()))} cannot be locked: {cause}"

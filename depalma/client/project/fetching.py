@@ -110,7 +110,7 @@ class Fetcher:
         paths of both. Only if it `is_patient` does it try again after a failure. Errors: ProjectError.
         """
         if not all((self._downloads / file.name).exists() for file in files):
-            self._tell(f"downloading the packages that the hosts cannot get themselves ({len(files)})")
+            self._tell(f"downloading packages to send them to the hosts ({len(files)})")
         private = self._resolution.private_urls
         with_tokens = [file._replace(url=without_login(private.get(file.url, file.url))) for file in files]
         trust = self._resolution.trust
@@ -121,7 +121,7 @@ class Fetcher:
             package_downloads.download(with_tokens, self._downloads, self._credentials.headers_for, new_session)
         except (PackageProblem, OSError) as error:
             cause = without_credentials(str(error))
-            raise ProjectError(f"neither the hosts nor this machine can download a package: {cause}") from None
+            raise ProjectError(f"the hosts need a package that this machine cannot download: {cause}") from None
         sources = [file for file in files if file.package and not file.is_wheel]
         wheels = [self._wheel_of(source, platform) for source in sources]
         return [*(self._downloads / file.name for file in files), *filter(None, wheels)]

@@ -69,4 +69,5 @@ def _lock(name: str, digest: str, requirements: bytes, tell: Callable[[str], Non
 
     from depalma.client.project.code_requirements import store_lock  # loads the code that drives uv
 
-    return (yield from store_lock(files, tell))
+    names = {entry.requirements: other for other, entry in tree.items() if entry.requirements} | {digest: name}
+    return (yield from store_lock(files, names, tell))

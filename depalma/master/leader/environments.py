@@ -409,14 +409,12 @@ class EnvironmentService:
 
         reachable: set[str] = set()
         lacks_python = False
-        reached: list[set[str]] = []  # by each host that was asked
         for some in (sessions[:1], sessions[1:]):  # Mostly the first host reaches everything.
             for answer in await asyncio.gather(*(self._ask(session, question, _REACH_S) for session in some)):
-                reached.append(set(answer.reachable if isinstance(answer, protocol.Reach) else ()))
-                lacks_python |= isinstance(answer, protocol.Reach) and not answer.has_python
-            # Of a project, one host has to fetch all files, and passes them on.
-            reachable = set.intersection(*reached) if check.of_each_host else max(reached, key=len)
-            if reachable.issuperset(check.urls) and not check.of_each_host:
+                if isinstance(answer, protocol.Reach):
+                    reachable = max(reachable, set(answer.reachable), key=len)  # One host has to fetch all files.
+                    lacks_python |= not answer.has_python
+            if reachable.issuperset(check.urls):
                 break
         unreachable = tuple(url for url in check.urls if url not in reachable)
         is_offline = bool(check.urls) and not reachable

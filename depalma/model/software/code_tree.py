@@ -29,7 +29,7 @@ class CodeLock(Struct, frozen=True, forbid_unknown_fields=True):
     requirements: tuple[str, ...]  #: the digests of the files that were resolved together
     python: str  #: the version for which they were resolved, such as `3.14`
     environment: str  #: the digest of a blob with the packages, like `Project.environment`
-    wheels: str = ""  #: the digest of a tree with the package files that hosts cannot download; empty = none
+    wheels: str = ""  #: the digest of a tree with their files; empty = hosts download them
 
     @property
     def blobs(self) -> tuple[str, ...]:
@@ -130,9 +130,8 @@ def requirements_of(tree: dict[str, CodeEntry]) -> tuple[str, ...]:
 
 
 def lock_of(tree: dict[str, CodeEntry]) -> CodeLock | None:
-    """Returns the lock of a tree: that of its newest entry with requirements, which covers those of the older ones."""
-    with_requirements = [entry for entry in tree.values() if entry.requirements]
-    return max(with_requirements, key=lambda entry: entry.index).lock if with_requirements else None
+    """Returns the lock of a tree: that of its newest entry, which covers the requirements of all."""
+    return max(tree.values(), key=lambda entry: entry.index).lock if tree else None
 
 
 def command_digest(argv: Sequence[str], timeout_s: float) -> str:

@@ -36,7 +36,6 @@ class EnvironmentCheck(Struct, frozen=True, forbid_unknown_fields=True):
     urls: tuple[str, ...] = ()  #: of one package file for each server that the lock names
     python: str = ""  #: the version that the project needs, such as `3.12`
     environment: str = ""  #: the digest of the project's environment
-    of_each_host: bool = False  #: a server counts as reachable only if every host of the platform reaches it
 
 
 class PlatformNeeds(Struct, frozen=True):
@@ -44,7 +43,7 @@ class PlatformNeeds(Struct, frozen=True):
 
     machine: str
     libc: str
-    unreachable: tuple[str, ...]  #: those of the URLs that these hosts cannot download without credentials
+    unreachable: tuple[str, ...]  #: those of the URLs that none of these hosts can download without credentials
     needs_python: bool  #: one of them lacks that Python, and they reach none of the servers
     is_installed: bool = False  #: one of them has the environment for this user, and can pass its files on
 

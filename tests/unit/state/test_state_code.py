@@ -233,6 +233,19 @@ def test_requirements_belong_to_their_entry(bench):
     assert blobs_of(bench.state) == {A, B}
 
 
+def test_dropped_requirements_bring_no_older_lock_back(bench):
+    other, changed = "c" * 64, "d" * 64
+    older, newer = CodeLock((B, other), "3.14", "2" * 64), CodeLock((other, changed), "3.14", "3" * 64)
+    bench.ok(append(bench, requirements=B))
+    bench.ok(append(bench, "lib", requirements=other, lock=older))
+    bench.ok(append(bench, requirements=changed, lock=newer))
+    bench.ok(append(bench))
+    bench.ok(append(bench, "plain"))
+    bench.ok(append(bench, "lib"))
+
+    assert [lock_of(code_tree_at(bench.state.code, index)) for index in range(3, 7)] == [newer, newer, newer, None]
+
+
 def test_a_lock_covers_all_requirements_and_stays_until_they_change(bench):
     """Editing code keeps it, a rollback restores it, and new requirements without a lock end it."""
     other = "c" * 64

@@ -24,6 +24,7 @@ from depalma.model.software.code_tree import (
     COMMAND,
     EMPTY,
     CodeEntry,
+    CodeLock,
     command_digest,
     lock_of,
     requirements_of,
@@ -113,15 +114,22 @@ def entry_to_restore(state: ClusterState, index: int) -> CodeEntry | LogCommandR
     return CodeEntry(index=index, name="", kind=EMPTY, digest="", size_bytes=0, added_at=0.0, added_by="")
 
 
+def _lasting_lock(tree: dict[str, CodeEntry], command: AddCode) -> CodeLock | None:
+    """Returns the tree's lock, unless the command brings new requirements, or drops the last ones."""
+    if command.requirements:
+        lasts = command.name in tree and tree[command.name].requirements == command.requirements
+    else:
+        lasts = any(entry.requirements for name, entry in tree.items() if name != command.name)
+    return lock_of(tree) if lasts else None
+
+
 def _append(state: ClusterState, command: AddCode) -> Applied:
     """Appends a validated entry to the code log, unless the same content is in force under its name.
     Answers the index."""
     entry, lock = None, command.lock
     if not command.rollback_of and command.kind in ARCHIVE_KINDS:
         tree = state.code_in_force()
-        entry = tree.get(command.name)
-        if entry is not None and entry.requirements and entry.requirements == command.requirements:
-            lock = lock or lock_of(tree)  # Editing code installs nothing.
+        entry, lock = tree.get(command.name), lock or _lasting_lock(tree, command)
     content = (command.digest, command.kind, command.requirements)
     if entry is None or (entry.digest, entry.kind, entry.requirements) != content:
         entry = CodeEntry(
