@@ -17,6 +17,7 @@ from depalma.common.config import MasterConfig
 from depalma.master.api.app import API
 from depalma.master.api.master_status import own_view
 from depalma.master.api.schemas import MasterStatus
+from depalma.master.jobarchive.replication import ROWS_PATH, Answer
 from depalma.model import MasterAddress
 
 if TYPE_CHECKING:
@@ -54,6 +55,7 @@ async def leader(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Leader]:
     )  # both ends are in this process, which may stand still
     leader = Leader()
     app = web.Application(client_max_size=2**30)
+    app.router.add_post(ROWS_PATH, answering(body=msgspec.msgpack.encode(Answer())))  # The follower asks by itself.
     app.router.add_route("*", "/{path:.*}", leader.serve)
     leader.runner = web.AppRunner(app, shutdown_timeout=0.1)
     await leader.runner.setup()

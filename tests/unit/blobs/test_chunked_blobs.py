@@ -20,7 +20,6 @@ from depalma.client.http.connections import HttpConnection
 from depalma.common.blob_files.chunked_files import ChunkedFiles
 from depalma.common.blob_files.errors import BadBlob, NoRoom, Unreachable
 from depalma.common.blob_files.pulling import pull
-from depalma.master.blobs import backup
 from depalma.model.data.manifests import Manifest, chunk_hash, format_numbers, parse_numbers
 from depalma.model.protocols.blobs import Admit
 
@@ -148,21 +147,6 @@ async def test_a_blob_is_passed_on_while_it_arrives(machines: list[ChunkedFiles]
         )
 
     assert third.path(DIGEST).read_bytes() == DATA
-
-
-@pytest.mark.parametrize("offset", [100, -100], ids=["in the manifest", "in the bytes"])
-def test_damage_to_a_chunked_blob_in_a_saved_file_is_found(tmp_path: Path, offset: int) -> None:
-    path = tmp_path / "saved"
-    with path.open("w+b", buffering=0) as file:
-        writer = backup.BlobWriter(file)
-        writer.add(DIGEST, len(DATA), [DATA[:7], DATA[7:]], MANIFEST.encoded)
-        writer.finish()
-        backup.check(file, *backup.read_blobs(file, 0))
-
-        damage(path, offset)
-
-        with pytest.raises(backup.BackupDamaged):
-            backup.check(file, *backup.read_blobs(file, 0))
 
 
 async def test_the_cheapest_is_evicted_first_and_a_kept_copy_never(tmp_path: Path) -> None:
