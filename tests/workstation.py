@@ -63,7 +63,11 @@ def add_helper() -> None:
     Path("/mnt/local/bin/sudo").write_text(_SUDO)
     os.chmod("/mnt/local/bin/sudo", 0o755)
     helper_program.write(Path(run_as.PROGRAM.replace("/usr", "/mnt")))
+    # An overlay hides the mounts below it, such as a GPU's driver in /usr/local/nvidia.
+    below = {path: os.open(path, os.O_PATH) for path in Path("/usr/local").iterdir() if path.is_mount()}
     mount("overlay", "/usr/local", "overlay", options="lowerdir=/mnt/local:/usr/local")
+    for path, source in below.items():
+        mount(f"/proc/self/fd/{source}", path, flags=_BIND_ALL)
 
 
 def main(kind: str, directory: Path, argv: list[str]) -> None:

@@ -48,7 +48,8 @@ def top() -> Iterator[Path]:
 
 @pytest.fixture(scope="session")
 def card_user(top) -> str:
-    return build_card_user(top)
+    (top / "programs").mkdir()
+    return build_card_user(top / "programs")
 
 
 @pytest.fixture(scope="module")

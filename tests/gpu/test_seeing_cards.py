@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.gpu.jobs import succeeded
 from tests.support.gpus import cluster_of_account
 from tests.support.images import member, run, tar_of
 
@@ -55,13 +56,21 @@ def test_as_the_account_of_the_tests(client, card, card_user, image):
 @pytest.mark.skipif(os.getuid() != 0, reason="only root can start agents under another account")
 @pytest.mark.parametrize("kind", ["namespaces", "landlock", "accounts"])
 def test_in_each_sandbox_without_root(top, card, card_user, image, kind):
-    with cluster_of_account(top / kind, kind) as (cluster, ann):
+    with cluster_of_account(top / kind, kind, Path(card_user).parent) as (cluster, ann):
         assert seen(ann, [card_user]) == [card.uuid, ""]
         if kind != "landlock":
             assert seen(ann, ["/card_user"], image=image) == [card.uuid, ""]
         if kind != "accounts":
             with cluster.client() as without_sandbox:
                 assert seen(without_sandbox, [card_user]) == [card.uuid, ""]
+
+
+def test_in_a_seal(client, card, card_user, image):
+    """The driver opens files of its own below /dev, /proc and /sys, for which no job should have to ask."""
+    assert seen(client, ["./card_user"], inputs=[card_user], reuse=True) == [card.uuid, ""]
+    assert seen(client, ["/card_user"], image=image, reuse=True) == [card.uuid, ""]
+    computing = client.command(["./card_user", "100", "0", "3"], inputs=[card_user], reuse=True, gpus=1)
+    assert succeeded(computing).split() == ["ready", "1", "2", "3"]
 
 
 def test_under_sbatch(ctl, card, card_user, tmp_path):

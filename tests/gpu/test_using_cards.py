@@ -36,10 +36,12 @@ def test_memory_and_use_are_those_that_nvidia_smi_shows(client, ctl, python, car
 
 @pytest.mark.parametrize("gpus", [0.2, 1])
 def test_an_idle_task_is_ended_but_none_that_computes_little_or_in_bursts(client, card_user, gpus):
+    """The driver reports whole percents, and shows a task that computes for microseconds just like an idle one."""
+
     def submit(*words):
         return client.command([card_user, "100", *words], gpus=gpus, idle_gpu_s=6)
 
-    little, in_bursts, idle = submit("200", "50"), submit("3500", "3"), submit("0")
+    little, in_bursts, idle = submit("200", "50", "10"), submit("3500", "3", "100"), submit("0")
     assert idle.wait(100).tasks()[0].error_code == "gpu_idle"
     assert [succeeded(job).split()[-1] for job in (little, in_bursts)] == ["50", "3"]
 
@@ -59,6 +61,14 @@ def test_pytorch_and_jax_stay_within_a_share(client, card, python, wait_until):
     used = sorted(memory_by_pid().values())[-3:]
     assert needed_mib <= used[0] <= used[-1] <= part_mib
     assert [job.state for job in jobs] == ["running"] * 3
+
+
+def test_a_sealed_training_ends_with_the_same_loss(client, python):
+    words, options = [python, "train.py", "50", "16"], {"gpus": 0.4, "inputs": [PROGRAMS / "train.py"]}
+    prefixes = run(python, "-c", "import sys; print(sys.prefix, sys.base_prefix)").split()
+    outside = [prefix for prefix in prefixes if not prefix.startswith(("/usr", "/opt"))]
+    plain, sealed = client.command(words, **options), client.command(words, reuse=True, reads=outside, **options)
+    assert succeeded(sealed) == succeeded(plain)
 
 
 def test_a_task_that_a_greedy_one_takes_the_memory_from_is_told_so_and_runs_again(

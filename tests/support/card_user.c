@@ -3,11 +3,12 @@
  *   card_user                  prints the UUIDs of the cards that it sees
  *   card_user MIB PAUSE_MS     takes that memory, or with MIB 0 all that is free, and prints `ready`
  *   card_user MIB PAUSE_MS N   then counts to N on the card, with a pause before each number, prints each and exits
- * Without N it does nothing more on the card.
+ * Without N it does nothing more on the card. A further word, WORK_MS, keeps the card busy so long for each number.
  */
 #include <dlfcn.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <time.h>
 #include <unistd.h>
 
 enum { NO_DEVICE = 100, PIECE_MIB = 64 };
@@ -19,6 +20,12 @@ typedef int (*Function)(size_t, size_t, size_t);
 
 static void check(int code, const char *name) {
     if (code) fprintf(stderr, "%s returned %d\n", name, code), exit(1);
+}
+
+static long now_ms(void) {
+    struct timespec now;
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    return now.tv_sec * 1000 + now.tv_nsec / 1000000;
 }
 
 static void print_cards(void) {
@@ -53,6 +60,10 @@ int main(int count, char **words) {
 
     for (unsigned number = 0; number < atoi(words[3]);) {
         usleep(1000 * atoi(words[2]));
+        for (long until_ms = now_ms() + (count > 4 ? atol(words[4]) : 0); now_ms() < until_ms;) {
+            CALL(cuMemsetD32_v2, memory, number, mib << 18);
+            CALL(cuMemcpyDtoH_v2, &number, memory, sizeof number);
+        }
         CALL(cuMemsetD32_v2, memory, number + 1, 1);
         CALL(cuMemcpyDtoH_v2, &number, memory, sizeof number);
         printf("%u\n", number);
