@@ -13,18 +13,15 @@ from depalma.client.core import ClientCore, CoreOwner, core_of
 from depalma.client.functions import Function
 from depalma.client.jobs.handles import JobHandle
 from depalma.client.results.job_results import JobResults
-from depalma.client.submission import specs, submitting
+from depalma.client.submission import map_jobs, specs, submitting
 from depalma.client.submission.graph_entries import JobEntry, with_keywords, with_variables
-from depalma.client.submission.job_fields import NamedDependency, bad_option, listed, several
+from depalma.client.submission.job_fields import NamedDependency, several
 from depalma.client.submission.job_inputs import split_inputs
 from depalma.client.submission.specs import JobOptions, PreparedJob
 from depalma.errors import DepalmaError
 from depalma.model import Dependency
-from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS, Columns
-from depalma.model.submission.map_rows import argument_of
-from depalma.model.submission.map_template import REPLACEMENT, count_places, refuse_own_arguments
+from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS
 from depalma.model.submission.reuse import ReuseForecast
-from depalma.model.submission.typed_commands import ONE_VALUE, template_of
 from depalma.model.text.id_lists import parse_ids
 from depalma.model.text.names import normalised
 
@@ -70,7 +67,7 @@ class JobGraph:
         """
         dependencies, options_left = _split(name, dict(options))
         options_left |= {"cwd": cwd, "array": array, "arguments": arguments, "literal_braces": literal_braces}
-        prepared = _command_job(argv, options_left)
+        prepared = map_jobs.command_job(argv, options_left)
         return self._add(name, prepared, dependencies)
 
     def map(
@@ -191,9 +188,9 @@ def specs_of(document: object, defaults: Mapping[str, Any] | None = None) -> dic
         options = _with_defaults(options, defaults or {})
         try:
             if options.get("arguments") is not None:  # YAML would have turned 1.10 into 1.1, and 010 into 8
-                for row in _rows(options["arguments"]):
+                for row in map_jobs.rows_of(options["arguments"]):
                     several("arguments", row, str)
-            prepared = _command_job(command, options, is_line=is_line)
+            prepared = map_jobs.command_job(command, options, is_line=is_line)
             # The dependencies were checked when they were read, and may still have names in place of ids.
             msgspec.convert(msgspec.to_builtins(prepared.spec) | {"after": ()}, type=type(prepared.spec))
         except msgspec.ValidationError as error:
@@ -205,53 +202,6 @@ def specs_of(document: object, defaults: Mapping[str, Any] | None = None) -> dic
             raise GraphError(f"{name}: {error}") from error
         prepared_jobs[name] = prepared, dependencies
     return resolved(prepared_jobs)
-
-
-def _command_job(argv: Sequence[str], options: dict[str, Any], *, is_line: bool = False) -> PreparedJob:
-    """Returns a command job, whose `arguments` fill the replacement strings of a map. Errors: TypeError, ValueError."""
-    cwd, array, given = options.pop("cwd", ""), options.pop("array", None), options.pop("arguments", None)
-    if not isinstance(literal_braces := options.pop("literal_braces", None), bool | None):
-        raise bad_option("literal_braces", literal_braces, "true or false")
-    rows = None if given is None else _rows(given)
-    firsts = None if rows is None else [row[0] for row in rows]
-    job = specs.command_job(argv, cwd=cwd, indices=array, arguments=firsts, options=options, is_line=is_line, rows=rows)
-    if not rows and not job.spec.open:
-        if literal_braces:  # The job may get its arguments later, from files or from the job that it follows.
-            return msgspec.structs.replace(job, spec=msgspec.structs.replace(job.spec, columns=ONE_VALUE))
-        return job
-    rows = rows or []
-    columns = Columns(count=len(rows[0]) if rows else 1, literal_braces=bool(literal_braces))
-    template = template_of(msgspec.structs.replace(job.spec, columns=columns))
-    refuse_own_arguments(job.spec.line)
-    text = " ".join(argv)
-    if not rows and count_places(text, columns) == count_places(text, ONE_VALUE):
-        return job
-    for key in () if literal_braces else ("cwd", "stdout", "stderr", "outputs"):
-        if found := REPLACEMENT.search(str(getattr(job.spec, key))):
-            raise ValueError(f"{key}: {found[0]} is replaced in the command only")
-    # On several hosts, the tasks of one row share its number, so their indices do not tell it.
-    copies = job.spec.count // len(rows) if rows else 1
-    arguments = job.arguments
-    if columns.count > 1 or (template.is_numbered and copies > 1):
-        if job.spec.open:
-            raise ValueError("open: a task of an open job has one argument, and on several hosts no {#}")
-        columns = msgspec.structs.replace(columns, in_rows=True)
-        texts = (tuple(value.decode() for value in specs.packed_items("command", row)) for row in rows)
-        numbered = (
-            argument_of(columns, row, number if template.is_numbered else None) for number, row in enumerate(texts, 1)
-        )
-        arguments = [one.encode() for one in numbered for _ in range(copies)]
-    return msgspec.structs.replace(job, spec=msgspec.structs.replace(job.spec, columns=columns), arguments=arguments)
-
-
-def _rows(arguments: object) -> list[tuple[Any, ...]]:
-    """Returns the values of each task: an argument is one value, or a list of them. Errors: ValueError."""
-    given = listed("arguments", arguments, "texts, or of lists of them")
-    rows = [tuple(one) if isinstance(one, list | tuple) else (one,) for one in given]
-    for row in rows:
-        if not row or len(row) != len(rows[0]):
-            raise bad_option("arguments", list(row), f"as many values for each task as the first has: {list(rows[0])}")
-    return rows
 
 
 def _with_defaults(options: dict[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
