@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable
-from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
 
 from depalma.common.files import walker
+from depalma.common.files.globs import matches
 
 LISTING = "listing.json"
 FILES = "files"
@@ -35,14 +35,8 @@ class ListedFile(NamedTuple):
 
     def is_selected_by(self, pattern: str) -> bool:
         """Returns whether a pattern matches the file or a directory above it. Only `**` matches across slashes."""
-        parts = self.name.split("/")
-        ends = {0}  #: the numbers of parts of the name that the pattern so far can match
-        for wanted in pattern.split("/"):
-            if wanted == "**":
-                ends = set(range(min(ends), len(parts) + 1)) if ends else ends
-            else:  # After a final slash, `wanted` is empty and stands for all that is in the directory.
-                ends = {end + 1 for end in ends if end < len(parts) and fnmatchcase(parts[end], wanted or "*")}
-        return bool(ends)
+        # After a final slash, the empty part stands for all that is in the directory.
+        return matches(self.name, "/".join(part or "*" for part in pattern.split("/")) + "/**")
 
     def matches(self, path: str | Path) -> bool:
         """Returns whether the file at `path` has the hash that the hub lists. Errors: OSError."""

@@ -258,11 +258,21 @@ class TreeIndex:
         """Returns all members with their names, and hard links as their files."""
         return ((name, self._with_contents(member)) for name, member in self._members.items())
 
-    def files(self, glob: str = "**") -> Iterator[str]:
-        """Yields the paths of the files that match, in order. A link to a file counts as one."""
+    def matching(self, glob: str) -> Iterator[str]:
+        """Yields in order the paths of the files and directories that a shell would match, with no final slash.
+
+        A final `**` or `**/*` gives only files, since each directory would hold other matches. A link counts as what it
+        leads to, but is not searched.
+        """
+        parts = glob.rstrip("/").split("/")
+        takes_files = not glob.endswith("/")
+        if takes_files and parts[-1] == "**":
+            parts.append("*")
+        takes_directories, glob = not takes_files or parts[-2:] != ["**", "*"], "/".join(parts)
         for name, member in self._members.items():
             target = self._resolved(name)
-            if target is not None and target.entry.is_file and matches(member.entry.path, glob):
+            is_wanted = target is not None and (takes_files if target.entry.is_file else takes_directories)
+            if is_wanted and matches(member.entry.path, glob, hides_dots=True):
                 yield member.entry.path
 
     def members_at(self, paths: Iterable[str]) -> dict[str, Member]:
