@@ -11,7 +11,6 @@ import hashlib
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from itertools import islice
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -23,12 +22,13 @@ from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import ArchiveError, Rejected
 from depalma.master.blobs.service import BlobService
 from depalma.master.leader.context import LeaderContext
+from depalma.master.leader.file_matches import NoFiles, task_paths
 from depalma.master.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, JobFiles, has_too_many_tasks, named_files_of
 from depalma.master.leader.job_packing import pack_tree, upload_tree
 from depalma.master.state.commands import AddFileTasks
 from depalma.master.state.jobs import Job
 from depalma.model import INLINE_LIMIT_BYTES, JobSpec, Payload
-from depalma.model.data.each_file import MAX_FILES, giver_of, source_text
+from depalma.model.data.each_file import giver_of, source_text
 from depalma.model.jobs import EachFile
 from depalma.model.protocols.blobs import FILES_GONE, HOST_AWAY
 
@@ -37,12 +37,7 @@ log = logging.getLogger(__name__)
 #: An error that may pass, such as a full disk, fails the job when it has come so often.
 _TRIES = 5
 _PAUSE_S = 1.0
-_NAMED_FILES = 3
 _PROBLEM_CHARACTERS = 2000
-
-
-class NoFiles(Exception):
-    """A job can get no tasks, and a later try cannot help."""
 
 
 class FoundFiles(Struct, frozen=True):
@@ -71,12 +66,7 @@ async def find_files(blobs: BlobService, jobs: Mapping[int, Job], spec: JobSpec)
     if own.tree is None:
         raise NoFiles("the data set has no version")
     index = await tree_index(blobs, own.tree)
-    paths = await asyncio.to_thread(list, islice(index.files(own.pattern), MAX_FILES + 1))
-    if len(paths) > MAX_FILES:
-        raise NoFiles(f"more than {MAX_FILES:,} files match; choose fewer with each job")
-    if not paths:
-        some = ", ".join(map(repr, islice(index.files(), _NAMED_FILES)))
-        raise NoFiles(f"no file matches; there are files such as {some}" if some else "there is no file at all")
+    paths = await asyncio.to_thread(task_paths, index, own.pattern)
     packed = items.pack([path.encode(errors="surrogateescape") for path in paths])
     return FoundFiles(len(paths), Payload(inline=packed, size_bytes=len(packed)), own)
 

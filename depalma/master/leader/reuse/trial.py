@@ -9,7 +9,8 @@ from graphlib import TopologicalSorter
 
 from depalma.common.event_loop import in_slices
 from depalma.master.blobs.service import BlobService
-from depalma.master.leader.file_tasks import NoFiles, find_files
+from depalma.master.leader.file_matches import NoFiles
+from depalma.master.leader.file_tasks import find_files
 from depalma.master.leader.reuse.comparison import Comparer, due_tasks
 from depalma.master.leader.reuse.differences import Explainer
 from depalma.master.state.cluster_state import ClusterState
