@@ -562,6 +562,11 @@ def takes_job_outputs(spec: JobSpec) -> bool:
     return bool(spec.after) and any(dependency.files for dependency in spec.after)
 
 
+def data_versions_of(spec: JobSpec) -> tuple[DataVersion, ...]:
+    """Returns all data sets that a job reads, also the one for whose files it has its tasks."""
+    return (*spec.data, spec.each_file.data) if spec.each_file and spec.each_file.data else spec.data
+
+
 def hub_data(spec: JobSpec) -> list[DataVersion]:
     """Returns the repositories of the Hugging Face Hub that a job has."""
     return [data for data in spec.data if data.hub is not None]

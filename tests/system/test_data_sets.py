@@ -99,6 +99,30 @@ async def test_the_async_client_has_data_sets(cluster: LocalCluster, tmp_path: P
         assert os.listdir(await client.get_data("words", write_files(tmp_path / "empty", {}))) == ["a"]
 
 
+def test_a_version_can_be_had_while_a_job_has_it(cluster: LocalCluster, client: Client, ctl: Call, tmp_path: Path):
+    client.add_data("raw", write_files(tmp_path / "source", {"a": b"first"}))
+    first = client.command(["cat", "{}"], each_file="data:raw/*", hold=True)
+    client.add_data("raw", write_files(tmp_path / "source", {"a": b"second"}))
+
+    assert "the data set raw (version 1)" in ctl("show", str(first.id)).stdout
+    ctl("data", "get", "raw@1")
+    assert (tmp_path / "raw@1/a").read_text() == "first"
+    assert (client.get_data("raw@2", tmp_path / "newest") / "a").read_text() == "second"
+    with pytest.raises(Rejected, match=r"no version 3 .* the versions 1"):
+        client.get_data("raw@3", tmp_path / "none")
+    with Client(cluster.masters, token=client.add_user("later-reader").token) as reader:
+        client.set_data("raw", readers="later-reader")
+        with pytest.raises(Rejected, match=r"no version 1 .* the versions 2$"):
+            reader.get_data("raw@1", tmp_path / "none")
+
+    client.remove_data("raw")
+    assert (client.get_data("raw@1", tmp_path / "removed") / "a").read_text() == "first"
+    client.add_data("raw", write_files(tmp_path / "source", {"a": b"third"}))
+    with pytest.raises(Rejected, match="both have a version 1"):
+        client.get_data("raw@1", tmp_path / "none")
+    first.cancel()
+
+
 def test_a_job_keeps_its_version_and_a_schedule_gets_the_newest(client: Client, ctl: Call, tmp_path: Path) -> None:
     client.add_data("versions", write_files(tmp_path / "source", {"a": b"first"}))
     early = client.command(["cat", "versions/a"], data="versions", hold=True)

@@ -64,9 +64,10 @@ class DataSetMethods:
 
     @file_method
     def get_data(self, name: str, directory: str | os.PathLike[str], *, progress: bool | None = None) -> ApiCall[Path]:
-        """Downloads the newest version of a data set into a new or empty directory, and returns that.
+        """Downloads a data set into a new or empty directory, and returns that.
 
-        After an interruption, the same call resumes. Errors: FileExistsError, Rejected (unknown_data).
+        It is the newest version, or with `"images@2"` an older one that a job still has. After an interruption, the
+        same call resumes. Errors: FileExistsError, Rejected (unknown_data).
         """
         from depalma.client.transfers import data_sets
 

@@ -31,7 +31,7 @@ def data_sets() -> ApiCall[list[DataSetViewJson]]:
 
 
 def data_set(name: str, *, to_replace: bool = False, force: bool = False) -> ApiCall[DataSetViewJson]:
-    """Returns the newest version of a data set. Errors: Rejected (unknown_data).
+    """Returns the newest version of a data set, or that of `NAME@2`. Errors: Rejected (unknown_data).
 
     With `to_replace`, the master also refuses a name under which the caller could not add a version.
     """

@@ -96,7 +96,7 @@ def _version_to_replace(name: str, *, force: bool) -> ApiCall[DataSetView | None
 
 
 def get(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetView]:
-    """Writes the newest version into a new or empty directory. Errors: ArchiveError, OSError, Rejected."""
+    """Writes `NAME` or `NAME@2` into a new or empty directory. Errors: ArchiveError, OSError, Rejected."""
     data_set = decoded((yield from data_sets.data_set(name)), DataSetView)
     with TransferBar(f"fetching {name}", progress) as bar:
         yield from download_tree(data_set.tree, directory, bar)

@@ -16,6 +16,7 @@ from depalma.master.state.snapshot.new_cluster import blobs_of_code, blobs_of_jo
 from depalma.model import JobSpec, Payload
 from depalma.model.data.attachments import Attached, Table
 from depalma.model.data.digests import is_chunked
+from depalma.model.jobs import data_versions_of
 
 #: Tasks that are scanned before other work of the event loop gets a turn.
 _AT_ONCE = 1_000
@@ -91,8 +92,7 @@ class ReferencedBlobs:
 
         Using a data set does not make it one's own, so such a reference names the data set.
         """
-        data_sets = (*spec.data, spec.each_file.data) if spec.each_file and spec.each_file.data else spec.data
-        used = {data.tree.digest: (data.name, data.user) for data in data_sets if data.tree and not data.hub}
+        used = {one.tree.digest: (one.name, one.user) for one in data_versions_of(spec) if one.tree and not one.hub}
         if used:
             for digest in used.keys() & digests:
                 self.note_owner([digest], owner._replace(data_set=used[digest]))

@@ -21,7 +21,7 @@ class DataSet(Struct, frozen=True, kw_only=True):
     tree: Payload  #: the blob with its files
     files: int
     size_bytes: int  #: of its files together
-    added_at: float  #: of this version
+    added_at: float  #: of this version; 0 for an old one
     user: str  #: its owner; empty if it was first added with the shared token
     readers: tuple[str, ...] = ()  #: the users, or `all`, whom its owner lets read it
     login: str = ""  #: without a `user`, the login that has added this version; empty if that is not known

@@ -50,7 +50,9 @@ def source_in_words(spec: JobSpec) -> str:
     own, giver = spec.each_file, giver_of(spec)
     if own is None:
         return ""
-    source = f"the data set {own.data.name}" if own.data else giver.source if giver else "an earlier job"
+    source = giver.source if giver else "an earlier job"
+    if own.data:
+        source = f"the data set {own.data.name} (version {own.data.version})"
     if own.pattern:
         return f"the files {own.pattern} of {source}"
     if own.paths:

@@ -94,20 +94,21 @@ def data_ls(session: CliSession) -> None:
         session.narrate("there are no data sets; add one with: depalmactl data add NAME DIR")
 
 
-@data.command("get", examples=("depalmactl data get images", "depalmactl data get images /scratch/images"))
-@click.argument("name", metavar="NAME")
+@data.command("get", examples=("depalmactl data get images", "depalmactl data get images@2 /scratch/images"))
+@click.argument("name", metavar="NAME[@VERSION]")
 @click.argument("directory", metavar="[DIR]", required=False, type=click.Path(file_okay=False, path_type=Path))
 @click.pass_obj
 def data_get(session: CliSession, name: str, directory: Path | None) -> None:
     """Download a data set into a new or empty directory (default: NAME).
 
-    After an interruption, run the same command again to resume.
+    An old version can be had while a job has it. After an interruption, run the same command again to resume.
     """
     from depalma.client.transfers import data_sets
 
     target = directory or Path(name)
     found = session.run(data_sets.get(name, target, False if session.quiet else None))
-    line = f"version {found.version} of {name} is in {target}: {count(found.files, 'file')}, {size(found.size_bytes)}"
+    line = f"version {found.version} of {found.name} is in {target}: "
+    line += f"{count(found.files, 'file')}, {size(found.size_bytes)}"
     _tell(session, msgspec.to_builtins(found) | {"directory": str(target)}, line)
 
 

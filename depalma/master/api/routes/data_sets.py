@@ -9,6 +9,7 @@ from msgspec.structs import asdict, replace
 from depalma.common.blob_files.errors import BadBlob
 from depalma.master.api.caller import Caller
 from depalma.master.api.context import Api, now
+from depalma.master.api.data_versions import stored_version
 from depalma.master.api.job_data import check_reader, find_data_set
 from depalma.master.api.long_responses import within_one_poll
 from depalma.master.api.permissions import check_job, refusal
@@ -29,6 +30,7 @@ from depalma.master.state.queue.awaited_ends import advice_on_parts, end_of
 from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.api.previews import Preview
 from depalma.model.data.data_sets import DataSet, DataSetView, replacement_problem
+from depalma.model.jobs import data_versions_of
 from depalma.model.protocols.blobs import HOST_AWAY, NOT_PACKED, Packed
 from depalma.model.text.amounts import counted, size_text
 from depalma.model.text.id_lists import ids_text
@@ -166,14 +168,15 @@ async def listing(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
-    """Shows a data set to somebody who may read it.
+    """Shows a data set to somebody who may read it. `NAME@2` is its version 2, for as long as a job has that.
 
     With `intent=add`, refuses what adding it would refuse, with or without `force=1`.
     """
     name, force = request.match_info["name"], query_flag(request, "force")
     if query_choice(request, "intent", ("add",)):
         await _check_can_add(api, name, force=force)
-    data_set = find_data_set(api.state, name)
+    name, has_version, version = name.partition("@")
+    data_set = await stored_version(api, name, version) if has_version else find_data_set(api.state, name)
     check_reader(api, data_set)
     return api.reply(request, _view(api, data_set))
 
@@ -208,8 +211,7 @@ def _preview_of_removal(api: Api, data_set: DataSet) -> Preview:
     state, name = api.state, data_set.name
 
     def uses_it(spec: JobSpec) -> bool:
-        versions = (*spec.data, spec.each_file and spec.each_file.data)
-        return any(used and used.tree == data_set.tree for used in versions)
+        return any(used.tree == data_set.tree for used in data_versions_of(spec))
 
     owner, size = data_set.user or data_set.login or "the shared token", size_text(data_set.size_bytes)
     loses = [f"Version {data_set.version} of {owner}'s {name} goes, with {counted(data_set.files, 'file')} ({size})."]
