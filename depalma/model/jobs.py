@@ -502,6 +502,11 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     reads: Annotated[tuple[str, ...], Option("--reads PATH", "texts", "files", label="Reads", not_in=("notebook",),
         nested=False, help="Let tasks with --reuse read this file or directory of a shared disk. It counts by its "
         "names, sizes and times. With {}, each task of a map has its own.", seen_by="readers")] = ()
+    #: what names the tasks (item_names.py); the client fills in the default. Empty = their numbers, or their files
+    by: Annotated[str, Option("--by COLUMN", "text", "files", label="Tasks named by", not_in=(*_ATTENDED, "cron"),
+        scheduled=False, nested=False, help="Run a task for each value of this column, or of a text such as "
+        "{sample}_{lane}. The value is the task's name, and the directory of its results.",
+        unset="the first columns that tell the rows apart", seen_by="readers", compared="never")] = ""
     # fmt: on
 
     def __post_init__(self) -> None:
