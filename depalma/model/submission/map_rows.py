@@ -1,12 +1,13 @@
 """The argument of a task of a map: its only value, or a row such as `_1=a _2='b c' _seq=7`. [pure]
 
-`_seq` is the number of the row, for `{#}`. A row is data, which no shell ever reads.
+`_seq` is the number of the row, for `{#}`, and `_name` that of a `NamedRow`. A row is data, which no shell ever reads.
 """
 
 from __future__ import annotations
 
 import re
 import shlex
+from collections.abc import Iterable
 from itertools import count, takewhile
 
 from depalma.model.jobs import Columns
@@ -21,11 +22,25 @@ ENTRY = re.compile(r"""(?<!\S)(_\w+)=((?:'[^']*'?|"'?"?|[^\s'"]+)*)""")
 _WHOLE_ROW = re.compile(r"""\s*+(?:_\w++=(?:'[^']*+'|"'"|[^\s'"]++)*+(?:\s++|\Z))*+""")
 
 
+class NamedRow(tuple[str, ...]):
+    """The cells of an item for which `{}` is its name, and not all its cells. It compares as a tuple, by the cells."""
+
+    name: str
+
+    def __new__(cls, cells: Iterable[str] = (), name: str = "") -> NamedRow:
+        """Makes the row. Only an argument of a job with `Columns.in_rows` can hold the name."""
+        row = super().__new__(cls, cells)
+        row.name = name
+        return row
+
+
 def argument_of(columns: Columns, row: Row, number: int | None = None) -> str:
     """Returns the argument of the task with these values. Without a `number`, the task's index tells it."""
     if not columns.in_rows:
         return row[0]
     entries = [f"_{place}={shlex.quote(value)}" for place, value in enumerate(row, 1)]
+    if isinstance(row, NamedRow):  # It stands first, since views shorten arguments.
+        entries.insert(0, f"_name={shlex.quote(row.name)}")
     return " ".join([*entries, f"_seq={number}"] if number else entries)
 
 
@@ -35,6 +50,8 @@ def row_in(columns: Columns, argument: str) -> tuple[Row, int | None]:
         return (argument,), None
     entries = entries_in(argument)
     row = tuple(entries[name] for name in takewhile(entries.__contains__, (f"_{place}" for place in count(1))))
+    if "_name" in entries:
+        row = NamedRow(row, entries["_name"])
     number = entries.get("_seq", "")
     return row, int(number) if re.fullmatch("[0-9]{1,18}", number) else None
 

@@ -11,10 +11,11 @@ import posixpath
 import re
 import shlex
 from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import lru_cache
 from typing import NamedTuple
 
 from depalma.model.jobs import JOB_SLOT, Columns
-from depalma.model.submission.map_rows import Row
+from depalma.model.submission.map_rows import NamedRow, Row
 from depalma.model.text.amounts import counted
 
 #: `${1}` and `${#}` are the shell's.
@@ -82,6 +83,8 @@ class Template:
             words = [words[0] + " {}"] if is_line else [*words, "{}"]
         self._words = [self._parsed(word, columns) for word in words]
         self._used = {place.match[0]: place.match for places, _ in self._words for place in places}
+        #: The replacement strings of the command, with positions in place of names.
+        self.places = list(self._used.values())
         #: Whether a task needs the number of its row.
         self.is_numbered = "{#}" in self._used
 
@@ -125,13 +128,12 @@ class Template:
 
         return self._joined(quoted)
 
-    def marked(self, width: int, mark: str) -> list[str]:
-        """Returns the words, or the line, for a row of this width, with each variable's name between two marks."""
+    def marked(self, row: Row, mark: str) -> list[str]:
+        """Returns the words, or the line, for rows like this one, with each variable's name between two marks."""
 
         def names(match: re.Match[str]) -> list[str]:
             return [mark + name + mark for name in ([JOB_SLOT] if match[0] == "{%}" else _values(match, row, 0))]
 
-        row = ("",) * width
         return [self._joined(lambda place: " ".join(names(place.match)))] if self._is_line else self._filled(names)
 
     def _filled(self, values_of: Callable[[re.Match[str]], Iterable[str]]) -> list[str]:
@@ -220,6 +222,11 @@ def _ends_in_document(line: str) -> bool:
 
 def with_positions(text: str, headings: Sequence[str]) -> str:
     """Returns a text with `{2}` in place of `{lr}`, and `{2.}` of `{lr.}`, if `lr` is the second heading."""
+    return _with_positions(text, tuple(headings)) if headings and "{" in text else text
+
+
+@lru_cache(maxsize=256)
+def _with_positions(text: str, headings: tuple[str, ...]) -> str:
     names = "|".join(re.escape(heading) for heading in headings if heading)
     if not names:
         return text
@@ -237,8 +244,9 @@ def unknown_names(text: str, headings: Collection[str]) -> list[str]:
     return list(filter(COLUMN_NAME.fullmatch, texts_in_braces(with_positions(text, list(headings)))))
 
 
-def filled(text: str, row: Row, number: int) -> str:
+def filled(text: str, row: Row, number: int, headings: Sequence[str] = ()) -> str:
     """Returns a text with a row's values in place of its replacement strings, unquoted. It is not for commands."""
+    text = with_positions(text, headings)
     return REPLACEMENT.sub(lambda match: " ".join(_values(match, row, number).values()), text)
 
 
@@ -251,6 +259,8 @@ def _values(match: re.Match[str], row: Row, number: int) -> dict[str, str]:
     if match[0] in ("{#}", "{%}"):
         return {"_seq": str(number)} if match[0] == "{#}" else {}
     ending, make = _PARTS[match["part"]]
+    if isinstance(row, NamedRow) and not match["position"]:
+        return {f"_name{ending}": make(row.name)}
     places = [int(match["position"])] if match["position"] else range(1, len(row) + 1)
     return {
         f"_{place}{ending}".replace("-", "last"): make(row[place - (place > 0)])

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from depalma.model.jobs import Columns, JobSpec
 from depalma.model.submission.map_rows import row_in
-from depalma.model.submission.map_template import filled, with_positions
+from depalma.model.submission.map_template import filled
 
 #: A stamp begins with the hash of the files. That of their real names follows, which hosts do not compare, since a
 #: file server may have the disk behind a link. But a link that is pointed at a file of equal size and time changes it.
@@ -53,7 +53,7 @@ def read_paths(spec: JobSpec, argument: bytes | None) -> list[ReadPath]:
     if argument is not None and spec.kind == "command":
         columns = spec.columns or Columns()
         row, _ = row_in(columns, argument.decode(errors="surrogateescape"))
-        texts = tuple(filled(with_positions(text, columns.names), row, 0) for text in texts)
+        texts = tuple(filled(text, row, 0, columns.names) for text in texts)
     paths = [ReadPath(text.encode(errors="surrogateescape")) for text in texts]
     return [*paths, ReadPath(python.encode(), is_python=True)] if (python := shared_python(spec)) else paths
 

@@ -19,7 +19,7 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from depalma.model.jobs import Columns, JobSpec
-from depalma.model.submission.map_rows import ENTRY, entries_in, row_in
+from depalma.model.submission.map_rows import ENTRY, NamedRow, entries_in, row_in
 from depalma.model.submission.map_template import Template, TemplateError, count_places
 from depalma.model.submission.typed_commands import ONE_VALUE, template_of, typed_words
 
@@ -105,9 +105,10 @@ def edited_argument(spec: JobSpec, argument: str, edit: Callable[[str, Iterable[
     The names are the heading of the value's column, and those of all options that take the column or a part of it.
     """
     columns = spec.columns or ONE_VALUE
-    width = len(row_in(columns, argument)[0])
+    row, _ = row_in(columns, argument)
+    width = len(row)
     names = {f"_{place}": [heading] for place, heading in enumerate(columns.names, 1)}
-    for option, used in _options_of(spec, width).varying:
+    for option, used in _options_of(spec, width, is_named=isinstance(row, NamedRow)).varying:
         for variable in used:
             names.setdefault(_column_of(variable, width), []).append(option.name)
     if not columns.in_rows:
@@ -154,14 +155,15 @@ def _of_command(spec: JobSpec, argument: str) -> tuple[list[_Parameter], list[_P
     variables = {f"_{place}": value for place, value in enumerate(row, 1)}
     columns = list(variables)
     headings = {column: heading for column, heading in zip(columns, layout.names, strict=False) if heading}
+    is_named = isinstance(row, NamedRow)  # The cells have then counted in the job that this one follows.
     is_cut = argument.endswith(_CUT)  # The row may have more columns then, so its last one is unknown.
     width = min(layout.count, len(row) + 1) if is_cut else len(row)
-    options, constants, referred = _options_of(spec, width)
-    if referred and row and not is_cut:
+    options, constants, referred = _options_of(spec, width, is_named=is_named)
+    if referred and (row or is_named) and not is_cut:
         variables |= template_of(spec).variables(row, number or 0)
         if number is None:
             variables.pop("_seq", None)
-    may_use_any = not referred or (is_cut and any(variable.startswith("_last") for variable in referred))
+    may_use_any = is_named or not referred or (is_cut and any(variable.startswith("_last") for variable in referred))
     unused = set() if may_use_any else set(columns) - {_column_of(variable, width) for variable in referred}
 
     def of_column(column: str, name: str) -> _Parameter:
@@ -208,19 +210,20 @@ def _may_be_number(word: str) -> bool:
     return bool(_NUMBER.fullmatch(_REFERENCE.sub("0", word)))
 
 
-def _options_of(spec: JobSpec, width: int) -> _Options:
+def _options_of(spec: JobSpec, width: int, *, is_named: bool) -> _Options:
     """Returns the options of a command whose task has so many values."""
-    return _options(typed_words(spec), spec.columns or ONE_VALUE, width, is_line=bool(spec.line))
+    return _options(typed_words(spec), spec.columns or ONE_VALUE, width, is_line=bool(spec.line), is_named=is_named)
 
 
 @lru_cache(maxsize=256)
-def _options(typed: tuple[str, ...], columns: Columns, width: int, *, is_line: bool) -> _Options:
+def _options(typed: tuple[str, ...], columns: Columns, width: int, *, is_line: bool, is_named: bool) -> _Options:
     if is_line and len(typed[0]) > _MAX_LINE_CHARACTERS:
         return _Options([], [], frozenset())
     marked = list(typed)
+    row = NamedRow(("",) * width) if is_named else ("",) * (width or 1)
     if width or any(count_places(word, columns) for word in typed):
         with suppress(TemplateError):  # In a job that is no map, the braces may be mere text.
-            marked = Template(typed, columns, is_line=is_line).marked(width or 1, "\0")
+            marked = Template(typed, columns, is_line=is_line).marked(row, "\0")
     command = ["sh", "-c", *marked] if is_line else marked
     words, is_shell_line = _words(command)
     if is_shell_line and _REPORTS.search(command[2]):
