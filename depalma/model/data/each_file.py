@@ -27,8 +27,9 @@ def own_paths(spec: JobSpec, argument: bytes) -> list[str]:
 
     A path may be a directory. The task finds each at that same path, from the directory in which it starts.
     """
-    row, _ = row_in(spec.columns or Columns(), argument.decode(errors="surrogateescape"))
-    return [posixpath.normpath(filled(path, row, 0)) for path in spec.each_file.paths] if spec.each_file else []
+    columns, paths = spec.columns or Columns(), spec.each_file.paths if spec.each_file else ()
+    row, _ = row_in(columns, argument.decode(errors="surrogateescape"))
+    return [posixpath.normpath(filled(path, row, 0, columns.names)) for path in paths]
 
 
 def files_name(spec: JobSpec, argument: bytes) -> str:
