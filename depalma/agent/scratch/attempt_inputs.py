@@ -6,11 +6,14 @@ import asyncio
 import contextlib
 import logging
 import posixpath
+import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any, Generic, TypeVar
+
+import msgspec
 
 from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.blobs.trees import FETCH_FOR_S, HostTrees
@@ -27,6 +30,7 @@ from depalma.agent.scratch.needs import StagedFilesNeed
 from depalma.agent.scratch.scratch_layout import InputFiles, replaced_directories
 from depalma.agent.scratch.staging import StagingDirectory
 from depalma.agent.scripts.start import ScriptFiles
+from depalma.common.blob_files.errors import BadBlob, UnknownBlob
 from depalma.common.blob_files.pulling import Holder
 from depalma.common.blob_files.shared_tasks import SharedTasks
 from depalma.common.blob_files.tree_reading import TreeIndex, chunks_of, read_index
@@ -40,13 +44,16 @@ from depalma.model.data.each_file import own_paths
 from depalma.model.data.manifests import Manifest
 from depalma.model.data.path_claims import below, data_paths, is_within, start_of
 from depalma.model.jobs import JobSpec, Script, checkpoint_dependency, script_of, trees_of
+from depalma.model.protocols.agents import JobOutput
+from depalma.model.protocols.blobs import JobOutputsWanted
 from depalma.model.text.saved_text import BadText
 
 log = logging.getLogger(__name__)
 
 _T = TypeVar("_T")
 #: What stays in memory for the next tasks. A pack has the small files of about a hundred neighbours.
-_KEPT_INDEXES, _KEPT_PACKS = 8, 16
+_KEPT_INDEXES, _KEPT_PACKS, _KEPT_LISTS = 8, 16, 4
+_PAUSE_S = 0.25
 #: So much is read from one holder before the leader is asked again, and at most so much is read twice after a failure.
 _LEG_BYTES = 32 * 1024 * 1024
 
@@ -76,6 +83,7 @@ class AttemptInputs:
         self._deliver = deliver
         self._left_files = LeftFileFetcher(blobs)
         self._own_files = _OwnFiles(blobs)
+        self._lists = _Recent[tuple[JobOutput, ...]](_KEPT_LISTS)
         self._hub_verifier = HubVerifier()
         self.trees = HostTrees(root, blobs, self._attempts_with_tree, self._on_tree_removed)
 
@@ -118,8 +126,7 @@ class AttemptInputs:
 
     async def _stage(self, attempt: ev.LocalAttempt) -> None:
         """Fetches all files that an attempt starts with, and lays out its scratch directory."""
-        spec, template = attempt.job.spec, attempt.job.template
-        job_outputs = (*template.job_outputs, *attempt.argument.job_outputs)
+        spec, job_outputs = attempt.job.spec, await self._job_outputs(attempt)
         files = InputFiles(
             source=await self._snapshot_of(attempt),
             start_in=start_of(spec),
@@ -137,8 +144,6 @@ class AttemptInputs:
 
             for output in job_outputs:
                 with _errors_about(f"the output files of job {output.source}", output.digest):
-                    if output.problem:
-                        raise ArchiveError(output.problem)
                     with contextlib.suppress(DepalmaError) if output.is_optional else contextlib.nullcontext():
                         packed = await self._left_files.fetch(output, pins) if output.left_on else output
                         files.job_outputs.append((output, await fetched(packed.digest)))
@@ -158,6 +163,28 @@ class AttemptInputs:
                 await asyncio.to_thread(self._staging.place_files, files, attempt.ref)
             if spec.checkpoint and attempt.argument.checkpoint:
                 await self._place_version(attempt, fetched)
+
+    async def _job_outputs(self, attempt: ev.LocalAttempt) -> tuple[JobOutput, ...]:
+        """Returns the files that an attempt takes from other jobs. Long lists are not in frames, but are asked for."""
+        template, (job, task, _) = attempt.job.template, attempt.ref
+        shared, own = template.job_outputs, attempt.argument.job_outputs
+        if shared and shared[0].is_asked_for:
+            shared = await self._lists.get(attempt.job, partial(self._ask_for_list, JobOutputsWanted(job)))
+        if own and own[0].is_asked_for:
+            own = await self._ask_for_list(JobOutputsWanted(job, task))
+        return _checked((*shared, *own))
+
+    async def _ask_for_list(self, wanted: JobOutputsWanted) -> tuple[JobOutput, ...]:
+        """Asks the leader, for as long as an election may take. Errors: ArchiveError, _Unavailable."""
+        deadline_s = time.monotonic() + FETCH_FOR_S
+        while True:
+            try:
+                answer = await self._blobs.ask_leader("job-outputs", msgspec.to_builtins(wanted))
+                return _checked(msgspec.msgpack.decode(answer, type=tuple[JobOutput, ...]))
+            except (BadBlob, UnknownBlob) as error:
+                if time.monotonic() > deadline_s:
+                    raise _Unavailable(f"the list of the files of other jobs: {error}") from error
+            await asyncio.sleep(_PAUSE_S)
 
     async def _place_version(self, attempt: ev.LocalAttempt, fetched: Callable[[str], Awaitable[Path]]) -> None:
         """Gives an attempt the version that it resumes from.
@@ -206,6 +233,14 @@ class AttemptInputs:
     def _on_tree_removed(self, digest: str, user: str) -> None:
         """Tells the core that an unpacked directory was evicted, so that a project snapshot is unpacked again."""
         self._deliver(ev.Evicted(ProjectSnapshotNeed(user, digest)))
+
+
+def _checked(outputs: tuple[JobOutput, ...]) -> tuple[JobOutput, ...]:
+    """Returns a list of the files of other jobs. Errors: ArchiveError if it says that some cannot be had."""
+    for output in outputs:
+        if output.problem:
+            raise ArchiveError(f"the output files of job {output.source} cannot be used: {output.problem}")
+    return outputs
 
 
 def _script_files(attempt: ev.LocalAttempt, script: Script, stored: Path | None) -> ScriptFiles:

@@ -4,31 +4,39 @@ from __future__ import annotations
 
 import hashlib
 import posixpath
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from msgspec import Struct
+from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from depalma import items
 from depalma.common.blob_files.errors import BadBlob, UnknownBlob
-from depalma.common.event_loop import Slices
+from depalma.common.event_loop import Slices, in_slices
 from depalma.master.blobs.service import BlobService
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.awaited_ends import end_of
 from depalma.master.state.queue.gangs import checkpoint_owner
+from depalma.master.state.steps import Steps, at_once, listed
 from depalma.model import Dependency, JobSpec, Payload
-from depalma.model.data.each_file import files_name
+from depalma.model.data.each_file import MAX_FILES
 from depalma.model.data.path_claims import replaced_paths
 from depalma.model.data.task_parts import Part, is_array, parts_of, place_of, task_directories
+from depalma.model.jobs import Columns
 from depalma.model.protocols.agents import JobOutput
 from depalma.model.protocols.blobs import LeftBy
+from depalma.model.submission.item_names import has_names, namer
+from depalma.model.submission.map_rows import row_in
 from depalma.model.task_states import CUT_SHORT_STATES
 
-#: The outputs of so many tasks can be listed without a pause, and fit into one frame.
-MAX_SOURCE_TASKS = 10_000
 NO_FILES = "keeps no output files, has left none in a scratch directory, and has no checkpoint"
-#: The directories that tasks have by their arguments, by index. The other tasks have those of their numbers.
+TOO_MANY = (
+    f"only the files of a job with at most {MAX_FILES:,} tasks can be taken together; "
+    "give each task more of the work, or divide the tasks among several jobs"
+)
+#: The files of up to so many tasks are listed in a frame. A host asks for a longer list, which no frame may hold.
+_FEW_TASKS = 100
+#: The directories that tasks have by their names, by index. The other tasks have those of their numbers.
 Names = Mapping[int, str]
 
 
@@ -54,45 +62,62 @@ class JobFiles(Struct):
         return bool(self.stored or self.needed_hosts)
 
 
-def files_of(job: Job, task: int | None = None, *, everything: bool = True, names: Names | None = None) -> JobFiles:
-    """Returns where the files of one ended task are, or those of all tasks of a job with at most `MAX_SOURCE_TASKS`.
+def files_of(job: Job, task: int | None = None, *, everything: bool = True) -> JobFiles:
+    """Returns where the files of one ended task are. For all tasks of a large or named job, use `named_files_of`.
 
     Without `everything`, named outputs are returned alone if there are any, without checkpoints and left files.
-    The directories of a whole job are right only with its `names`; `named_files_of` reads them.
     """
-    files, everything = JobFiles(), everything or not job.spec.outputs
-    if task is not None or _is_single(job):
-        _add_task(files, job, job.first if task is None else task, ".", everything=everything)
-    else:
-        directory_of = _directories_of(job, names)
-        for index in range(job.first, job.first + job.total):
-            # Whoever reads all trials would fail on one that is half done.
-            if job.state_of(index) not in CUT_SHORT_STATES:
-                _add_task(files, job, index, directory_of(index), everything=everything)
-    outputs = [stored for stored in files.stored if stored.part is Part.OUTPUTS]
-    if outputs and not everything:  # If any task has named outputs, only outputs count, for all tasks.
-        return replace(files, stored=outputs, left={}, needed_hosts=set())
-    return files
+    return at_once(_find_files(job, task, {}, everything=everything))
 
 
 async def named_files_of(blobs: BlobService, job: Job, task: int | None = None, *, everything: bool = True) -> JobFiles:
     """Returns `files_of` with the directories that users see. Errors: UnknownBlob, BadBlob, OSError."""
-    names = await names_of(blobs, job) if task is None else None
-    return files_of(job, task, everything=everything, names=names)
+    names = await names_of(blobs, job) if task is None else {}
+    return await in_slices(_find_files(job, task, names, everything=everything))
+
+
+def _find_files(job: Job, task: int | None, names: Names, *, everything: bool = True) -> Steps[JobFiles]:
+    files, everything = JobFiles(), everything or not job.spec.outputs
+    for index, directory in _taken_tasks(job, task, names):
+        _add_task(files, job, index, directory, everything=everything)
+        yield
+    if not everything and (outputs := [stored for stored in files.stored if stored.part is Part.OUTPUTS]):
+        # If any task has named outputs, only outputs count, for all tasks.
+        return replace(files, stored=outputs, left={}, needed_hosts=set())
+    return files
+
+
+def _taken_tasks(job: Job, task: int | None, names: Names) -> Iterator[tuple[int, str]]:
+    """Yields one task or all, each with its directory. Named ones come by name, so the order of rows plays no part."""
+    if task is not None or _is_single(job):
+        yield job.first if task is None else task, "."
+        return
+    for index in sorted(names, key=names.__getitem__) or range(job.first, job.first + job.total):
+        if job.state_of(index) not in CUT_SHORT_STATES:  # Whoever reads all trials would fail on one that is half done.
+            yield index, _directory_of(job, index, names)
+
+
+def has_files(job: Job, task: int | None) -> Steps[bool]:
+    """Returns whether a task, or any task of a job, has files."""
+    for index, _ in _taken_tasks(job, task, {}):
+        if files_of(job, index):
+            return True
+        yield
+    return False
 
 
 async def names_of(blobs: BlobService, job: Job, tasks: Iterable[int] | None = None) -> Names:
-    """Returns the directories of these tasks, or of all, if the job has a task for each file.
-
-    Errors: UnknownBlob, BadBlob, OSError.
-    """
-    spec, packed, names, slices = job.spec, job.spec.arguments, {}, Slices()
-    if spec.each_file is None or packed is None or job.removed:
+    """Returns the names of these tasks, or of all, if they have any. Errors: UnknownBlob, BadBlob, OSError."""
+    spec, packed = job.spec, job.spec.arguments
+    if packed is None or job.removed or not has_names(spec):
         return {}
+    columns, names, slices = spec.columns or Columns(), {}, Slices()
+    name_of = namer(spec.by, columns)
     for index in range(job.first, job.first + job.total) if tasks is None else filter(job.has, tasks):
-        position = index - job.first
-        argument = await blobs.item(packed.digest, position) if packed.digest else items.read(packed.inline, position)
-        names[index] = files_name(spec, argument)
+        payload, place = job.argument_of(index)
+        assert payload is not None
+        argument = await blobs.item(payload.digest, place) if payload.digest else items.read(payload.inline, place)
+        names[index] = name_of(row_in(columns, argument.decode(errors="surrogateescape"))[0])
         await slices.pause_if_due()
     return names
 
@@ -102,20 +127,18 @@ async def left_on_host(blobs: BlobService, job: Job, task: int | None, host: str
 
     A host that was told to take these files has not heard of that. Errors: UnknownBlob, BadBlob, OSError.
     """
-    is_alone = task is not None or _is_single(job)
-    directory_of = _directories_of(job, None if is_alone else await names_of(blobs, job))
-    left = []
-    for index in range(job.first, job.first + job.total) if task is None else filter(job.has, [task]):
-        ended = job.done.find(index, job.state_of(index))
-        is_taken = ended is not None and not job.removed and (is_alone or ended.state not in CUT_SHORT_STATES)
-        if is_taken and ended and ended.host == host and ended.directory and ended.directory.files:
-            left.append(LeftBy((job.id, index, ended.attempt), "." if is_alone else directory_of(index)))
+    left, slices = [], Slices()
+    for index, directory in _taken_tasks(job, task, await names_of(blobs, job) if task is None else {}):
+        ended = job.done.find(index, job.state_of(index)) if job.has(index) and not job.removed else None
+        if ended and ended.host == host and ended.directory and ended.directory.files:
+            left.append(LeftBy((job.id, index, ended.attempt), directory))
+        await slices.pause_if_due()
     return left
 
 
 def has_too_many_tasks(job: Job, task: int | None) -> bool:
-    """Returns whether a whole job is asked for that has too many tasks for `files_of` to list at once."""
-    return task is None and job.total > MAX_SOURCE_TASKS
+    """Returns whether a whole job is asked for that has too many tasks for their files to be taken together."""
+    return task is None and job.total > MAX_FILES
 
 
 def must_have_files(source: Job, dependency: Dependency) -> bool:
@@ -131,11 +154,10 @@ def _is_single(job: Job) -> bool:
     return job.total == 1 and not is_array(job.spec)
 
 
-def _directories_of(job: Job, names: Names | None) -> Callable[[int], str]:
-    """Returns a function that gives, for a task's index, the name of the subdirectory for that task's files."""
-    if names:
-        return names.__getitem__
-    return task_directories(range(job.first, job.first + job.total), job.spec.indices, job.spec.tags)
+def _directory_of(job: Job, index: int, names: Names) -> str:
+    """Returns the name of the subdirectory for a task's files."""
+    tasks = range(job.first, job.first + job.total)
+    return names[index] if index in names else task_directories(tasks, job.spec.indices, job.spec.tags)(index)
 
 
 def _add_task(files: JobFiles, job: Job, index: int, directory: str, *, everything: bool) -> None:
@@ -173,92 +195,114 @@ def _below(directory: str, path: str) -> str:
     return posixpath.normpath(f"{directory}/{path}")
 
 
-def job_outputs_for(jobs: Mapping[int, Job], spec: JobSpec) -> tuple[JobOutput, ...]:
-    """Returns the files that all tasks of a job take from jobs that have succeeded.
+def template_outputs(jobs: Mapping[int, Job], job: Job) -> tuple[JobOutput, ...]:
+    """Returns `job_outputs_for` all tasks as a template has them. They never change, so a host gets them once."""
+    wanted = _wanted(job, None)
+    if not _are_few(jobs, wanted) or any(has_names(jobs[one.job].spec) for one in wanted if one.job in jobs):
+        return (JobOutput(job.id, is_asked_for=True),)
+    return at_once(_outputs_for(jobs, job.spec, wanted, {}))
 
-    These never change, so a host gets them once, with the job's template.
-    """
-    return _outputs_for(jobs, spec, [one for one in spec.after if one.files and not _goes_with_attempt(jobs, one)], {})
+
+async def attempt_outputs(blobs: BlobService, jobs: Mapping[int, Job], job: Job, task: int) -> tuple[JobOutput, ...]:
+    """Returns `job_outputs_for` one task as its assignment has them."""
+    if not _are_few(jobs, _wanted(job, task)):
+        return (JobOutput(job.id, is_asked_for=True),)
+    return await job_outputs_for(blobs, jobs, job, task)
 
 
-async def attempt_outputs_for(
-    blobs: BlobService, jobs: Mapping[int, Job], spec: JobSpec, task: int
+async def job_outputs_for(
+    blobs: BlobService, jobs: Mapping[int, Job], job: Job, task: int | None = None
 ) -> tuple[JobOutput, ...]:
-    """Returns the files of other jobs that are sent with each attempt, and not with the job's template."""
-    wanted = [replace(one, task=task) if one.each else one for one in spec.after if _goes_with_attempt(jobs, one)]
-    names: dict[Dependency, Names] = {}
+    """Returns the files of other jobs that all tasks of a job take, or with `task` those that it takes beside them.
+
+    The latter depend on the task, or may change with a retry of their job.
+    """
+    wanted, names = _wanted(job, task), {}
+    tasks: dict[int, list[int]] = {}
     for one in wanted:
-        if (source := jobs.get(one.job)) and not has_too_many_tasks(source, one.task):
-            try:
-                names[one] = await names_of(blobs, source, None if one.task is None else [one.task])
-            except (UnknownBlob, BadBlob, OSError) as error:
-                return (JobOutput(one.job, problem=f"the arguments that name them cannot be read: {error}"),)
-    return _outputs_for(jobs, spec, wanted, names)
+        if one.each and one.task is not None:
+            tasks.setdefault(one.job, []).append(one.task)
+    whole = {one.job for one in wanted if one.task is None}
+    for source in filter(None, map(jobs.get, whole | tasks.keys())):
+        try:
+            is_whole = source.id in whole and not has_too_many_tasks(source, None)
+            names[source.id] = await names_of(blobs, source, None if is_whole else tasks.get(source.id, ()))
+        except (UnknownBlob, BadBlob, OSError) as error:
+            return (JobOutput(source.id, problem=f"the arguments that name them cannot be read: {error}"),)
+    return await in_slices(_outputs_for(jobs, job.spec, wanted, names))
 
 
-def has_attempt_outputs(jobs: Mapping[int, Job], spec: JobSpec) -> bool:
-    """Returns whether `attempt_outputs_for` has anything to find for the tasks of a job."""
-    return any(_goes_with_attempt(jobs, one) for one in spec.after)
+def has_attempt_outputs(spec: JobSpec) -> bool:
+    """Returns whether `attempt_outputs` has anything to find for the tasks of a job."""
+    return any(one.takes_some_files for one in spec.after)
 
 
-def _goes_with_attempt(jobs: Mapping[int, Job], one: Dependency) -> bool:
-    """Returns whether files depend on the task, change with a retry of their job, or need a blob for their names."""
-    source = jobs.get(one.job)
-    return one.takes_some_files or bool(one.files and source and source.spec.each_file)
+def _wanted(job: Job, task: int | None) -> list[Dependency]:
+    """Returns the dependencies whose files `job_outputs_for` lists, with one for each partner of the task."""
+    if task is None:
+        return [one for one in job.spec.after if one.files and not one.takes_some_files]
+    return [replace(one, task=task) if one.each else one for one in job.spec.after if one.takes_some_files]
+
+
+def _are_few(jobs: Mapping[int, Job], wanted: Sequence[Dependency]) -> bool:
+    return sum(jobs[one.job].total if one.task is None and one.job in jobs else 1 for one in wanted) <= _FEW_TASKS
 
 
 def _outputs_for(
-    jobs: Mapping[int, Job], spec: JobSpec, dependencies: list[Dependency], names: Mapping[Dependency, Names]
-) -> tuple[JobOutput, ...]:
+    jobs: Mapping[int, Job], spec: JobSpec, dependencies: list[Dependency], names: Mapping[int, Names]
+) -> Steps[tuple[JobOutput, ...]]:
     """Returns the files that these dependencies take, or a single entry whose `problem` says why they cannot be had."""
     outputs: list[JobOutput] = []
-    tasks = 0
-    for dependency in dependencies:
-        source = jobs.get(dependency.job)
+    for one in dependencies:
+        source = jobs.get(one.job)
         if source is None:  # This happens only if a finished job is retried much later.
-            return (JobOutput(dependency.job, problem="that job is no longer kept"),)
-        if source.removed:
+            return (JobOutput(one.job, problem="that job is no longer kept"),)
+        if has_too_many_tasks(source, one.task):
+            return (JobOutput(source.id, problem=TOO_MANY),)
+        only_stored = spec.reuse or source.spec.reuse
+        outputs += yield from _taken_from(source, one, names.get(source.id, {}), only_stored=only_stored)
+        if source.removed:  # That may have happened during a pause.
             return (JobOutput(source.id, problem="they were removed"),)
-        tasks += source.total if dependency.task is None else 1
-        if tasks > MAX_SOURCE_TASKS:
-            return (JobOutput(source.id, problem=f"a job can take the files of at most {MAX_SOURCE_TASKS:,} tasks"),)
-        outputs += _taken_from(source, dependency, names.get(dependency), only_stored=spec.reuse or source.spec.reuse)
     return tuple(outputs)
 
 
-def _taken_from(source: Job, dependency: Dependency, names: Names | None, *, only_stored: bool) -> Iterator[JobOutput]:
-    """Yields what an agent has to fetch for one dependency: each stored archive, and the left files of each host.
+def _taken_from(source: Job, dependency: Dependency, names: Names, *, only_stored: bool) -> Steps[list[JobOutput]]:
+    """Returns what an agent has to fetch for one dependency: each stored archive, and the left files of each host.
 
-    An entry with a `problem` comes first if the source is being retried, or lacks files that it must have.
+    There is only an entry with a `problem` if the source is being retried, or lacks files that it must have.
     """
     task, target = dependency.task, dependency.files
     if dependency.each and task is not None and not _is_single(source):
-        target = _below(target, _directories_of(source, names)(task))
+        target = _below(target, _directory_of(source, task, names))
     # Two steps of a project find these files at the same place in it, in whichever subdirectory each has started.
     is_one_task = task is not None or _is_single(source)
     at_top = target == "." and is_one_task and bool(source.spec.project and source.spec.project.source)
     taken = JobOutput(source.id, directory=target, at_top=at_top, task=task)
 
-    files, end = files_of(source, task, names=names), end_of(source, task)
+    finished_at = source.finished_at
+    files = yield from _find_files(source, task, names)
     if only_stored:  # Left files cannot be compared, and a task that is reused has none.
         files = replace(files, left={}, needed_hosts=set())
-    if not end and dependency.when != "ok":
-        yield replace(taken, problem=f"{dependency.source} is being retried; retry this job when it has ended")
-    elif not files and must_have_files(source, dependency):
+    is_retried = not end_of(source, task) or (
+        task is None and source.finished_at != finished_at
+    )  # perhaps during a pause
+    if is_retried and dependency.when != "ok":
+        return [replace(taken, problem=f"{dependency.source} is being retried; retry this job when it has ended")]
+    if not files and must_have_files(source, dependency):
         lack = (
             "names no files with --output, and only such files pass to a job with --reuse" if only_stored else NO_FILES
         )
-        yield replace(taken, problem=f"that {'job' if task is None else 'task'} {lack}")
-    entries = [
+        return [replace(taken, problem=f"that {'job' if task is None else 'task'} {lack}")]
+    entries = yield from listed(
         replace(taken, part=part, digest=archive.digest, directory=_below(target, directory))
         for part, archive, directory in files.stored
-    ]
+    )
     entries += (
         replace(
             taken,
             part=Part.LEFT,
             left_on=host,
-            attempts_hash=hashlib.sha256(repr(left).encode()).hexdigest(),
+            attempts_hash=hashlib.sha256(msgpack.encode(left)).hexdigest(),
             is_optional=host not in files.needed_hosts,
         )
         for host, left in files.left.items()
@@ -267,6 +311,6 @@ def _taken_from(source: Job, dependency: Dependency, names: Names | None, *, onl
         # The project may have the directories of more tasks there, from an earlier run.
         entries[0] = replace(entries[0], replaces=(".",), task_directories=(target,))
     elif entries and (paths := replaced_paths(source.spec)):
-        directories = tuple(_below(target, directory) for directory in files.directories)
-        entries[0] = replace(entries[0], replaces=paths, task_directories=directories)
-    yield from entries
+        directories = yield from listed(_below(target, directory) for directory in files.directories)
+        entries[0] = replace(entries[0], replaces=paths, task_directories=tuple(directories))
+    return entries

@@ -16,7 +16,7 @@ from depalma.master.blobs.service import BadBlob, NoMajority, UnknownBlob
 from depalma.master.leader.agent_session import AgentSession
 from depalma.master.leader.context import LeaderContext
 from depalma.master.leader.hidden_gpus import hides_gpus, may_have_gpus, with_gpus_hidden
-from depalma.master.leader.job_outputs import attempt_outputs_for, has_attempt_outputs, job_outputs_for
+from depalma.master.leader.job_outputs import attempt_outputs, has_attempt_outputs, template_outputs
 from depalma.master.leader.kept_workers import note_private_workers
 from depalma.master.leader.task_inputs import TABLE_LIMIT_BYTES, blobs_named, with_results, with_table_as_blob
 from depalma.master.scheduler.data_locality import data_of
@@ -111,7 +111,7 @@ class TaskMessages:
         sources = self._sources(ref)
         if (arguments and arguments.digest) or of_function is None or len(sources) > _FEW_SOURCES:
             return False
-        if job.spec.after and has_attempt_outputs(self._context.state.jobs, job.spec):
+        if job.spec.after and has_attempt_outputs(job.spec):
             return False
         assignment = _bare(self._context.state, job, ref, attempt)
         if job.spec.kind == "function":
@@ -212,7 +212,7 @@ class TaskMessages:
         """Returns what all tasks of a job share, adapted to this host, and notes the data that it will fetch."""
         state, job_id = self._context.state, job.id
         self.data_locations.note(session.host, data_of(job.spec))
-        job_outputs = job_outputs_for(state.jobs, job.spec)
+        job_outputs = template_outputs(state.jobs, job)
         self.data_locations.note(session.host, [output.digest for output in job_outputs if output.digest])
         token = task_token(self._context.secrets.raft_secret, job_id, job.submitted_at)
         spec = replace(job.spec, sources=()) if job.spec.sources else job.spec  # each task is sent with its own
@@ -249,7 +249,7 @@ class TaskMessages:
             return None
         bare = _bare(self._context.state, job, ref, attempt)
         if job.spec.after:
-            outputs = await attempt_outputs_for(self._context.blobs, self._context.state.jobs, job.spec, task)
+            outputs = await attempt_outputs(self._context.blobs, self._context.state.jobs, job, task)
             bare = replace(bare, job_outputs=outputs)
         payload, position = job.argument_of(task)
         if job.spec.kind == "function":

@@ -400,6 +400,8 @@ class JobOutput(Struct, frozen=True, array_like=True, gc=False):
     #: Only the first entry of a dependency has the two, since their product would be too large to send.
     replaces: tuple[str, ...] = ()
     task_directories: tuple[str, ...] = ()
+    #: This is the only entry, and stands for a list for which the agent asks the leader. `job` takes the files.
+    is_asked_for: bool = False
 
     @property
     def source(self) -> str:

@@ -79,6 +79,13 @@ class LeftFilesWanted(Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     task: int | None = None  #: only the files of this task, without a directory for it
 
 
+class JobOutputsWanted(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """An agent asks for the list of the files that all tasks of a job take from other jobs."""
+
+    job: int
+    task: int | None = None  #: instead, for those that this task takes beside them
+
+
 class Packed(Struct, frozen=True):
     """A blob that a host has made of a job's files."""
 

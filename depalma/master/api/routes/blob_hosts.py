@@ -18,7 +18,7 @@ from depalma.master.api.routes.blobs import ticket_for
 from depalma.master.api.routes.chunks import chunked_digest_in, polled
 from depalma.master.api.routes.task_streams import require_upgrade
 from depalma.master.blobs.host_links import HostLink
-from depalma.master.leader.job_outputs import has_too_many_tasks, left_on_host
+from depalma.master.leader.job_outputs import has_too_many_tasks, job_outputs_for, left_on_host
 from depalma.master.leader.job_packing import pack_left_files
 from depalma.master.state.hosts import Host
 from depalma.model.protocols.agents import HOST_HEADER
@@ -28,6 +28,7 @@ from depalma.model.protocols.blobs import (
     Holders,
     HoldersWanted,
     Holdings,
+    JobOutputsWanted,
     LeftFilesWanted,
     Packed,
     Reply,
@@ -36,6 +37,7 @@ from depalma.model.protocols.blobs import (
 
 _WANTED = BodyDecoder(HoldersWanted)
 _LEFT_FILES = BodyDecoder(LeftFilesWanted)
+_JOB_OUTPUTS = BodyDecoder(JobOutputsWanted)
 _from_agent: msgspec.msgpack.Decoder[Holdings | Reply] = msgspec.msgpack.Decoder(Holdings | Reply)
 
 
@@ -119,6 +121,16 @@ async def left_files(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, await pack_left_files(blobs.hosts, wanted.host, left, reader.name))
 
 
+async def job_outputs(api: Api, request: web.Request) -> web.StreamResponse:
+    """Lists, as msgpack, the files that tasks of the requesting host take from other jobs."""
+    wanted: JobOutputsWanted = await api.parsed(request, _JOB_OUTPUTS)
+    host, blobs, jobs = _host_of(api, request), api.services.blobs, api.state.jobs
+    if wanted.job not in host.by_job or not (wanted.task is None or jobs[wanted.job].has(wanted.task)):
+        raise Problem("not_authorised", f"host {host.name} has no such task of job {wanted.job}")
+    outputs = await blobs.tasks.run(wanted, partial(job_outputs_for, blobs, jobs, jobs[wanted.job], wanted.task))
+    return web.Response(body=msgspec.msgpack.encode(outputs), content_type="application/msgpack")
+
+
 ROUTES = (
     Route("GET", "/v1/agent/blobs", Permission.AGENT, connect, Mode.LEADER,
           "Connect an agent's blobs (WebSocket)", query=frozenset({"incarnation"}), other_statuses=(101,)),
@@ -128,4 +140,6 @@ ROUTES = (
           "Hand a host's blobs over before it shuts down", returns=UploadState),
     Route("POST", "/v1/agent/left-files", Permission.AGENT, left_files, Mode.WRITE,
           "Ask for the files that a job has left on a host", body=_LEFT_FILES, returns=Packed),
+    Route("POST", "/v1/agent/job-outputs", Permission.AGENT, job_outputs, Mode.WRITE,
+          "Ask which files a task takes from other jobs", body=_JOB_OUTPUTS),
 )  # fmt: skip
