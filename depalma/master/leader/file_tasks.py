@@ -23,7 +23,7 @@ from depalma.errors import ArchiveError, Rejected
 from depalma.master.blobs.service import BlobService
 from depalma.master.leader.context import LeaderContext
 from depalma.master.leader.file_matches import NoFiles, task_paths
-from depalma.master.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, JobFiles, has_too_many_tasks, named_files_of
+from depalma.master.leader.job_outputs import NO_FILES, TOO_MANY, JobFiles, has_too_many_tasks, named_files_of
 from depalma.master.leader.job_packing import pack_tree, upload_tree
 from depalma.master.state.commands import AddFileTasks
 from depalma.master.state.jobs import Job
@@ -77,7 +77,7 @@ async def _tree_of(blobs: BlobService, jobs: Mapping[int, Job], job_id: int, use
     if source is None or source.removed:
         raise NoFiles(f"the files of job {job_id} are no longer kept")
     if has_too_many_tasks(source, None):
-        raise NoFiles(f"a job can take the files of at most {MAX_SOURCE_TASKS:,} tasks")
+        raise NoFiles(TOO_MANY)
     files = await named_files_of(blobs, source, everything=False)
     if source.spec.reuse:  # It would have none of these if it had been reused.
         files = replace(files, left={}, needed_hosts=set())

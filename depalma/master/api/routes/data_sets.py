@@ -20,7 +20,7 @@ from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.schemas import Empty
 from depalma.master.api.submission import prepare_payload
 from depalma.master.blobs.service import BlobService
-from depalma.master.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, JobFiles, has_too_many_tasks, named_files_of
+from depalma.master.leader.job_outputs import NO_FILES, TOO_MANY, JobFiles, has_too_many_tasks, named_files_of
 from depalma.master.leader.job_packing import pack_tree, upload_tree
 from depalma.master.state.commands import Applied
 from depalma.master.state.commands.data_sets import AddDataSet, RemoveDataSet, SetDataSet
@@ -138,7 +138,7 @@ async def _files_to_add(api: Api, job_id: int, task: int | None) -> JobFiles:
         why = f"{source} has not succeeded ({end or job.state()}), so its files may be incomplete"
         raise Problem("rejected", why + advice_on_parts(job)) if end else Problem("not_finished", why)
     if has_too_many_tasks(job, task):
-        raise Problem("rejected", f"a data set can have the files of at most {MAX_SOURCE_TASKS:,} tasks")
+        raise Problem("rejected", f"{source} has {job.total:,} tasks, and {TOO_MANY}")
     files = await named_files_of(api.services.blobs, job, task, everything=False)
     if not files:
         raise Problem("rejected", f"{source} {NO_FILES}")

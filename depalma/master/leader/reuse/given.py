@@ -17,7 +17,7 @@ from depalma import items
 from depalma.common.files import names
 from depalma.common.files.trees import TreeIndex
 from depalma.master.leader.context import LeaderContext
-from depalma.master.leader.job_outputs import attempt_outputs_for, job_outputs_for
+from depalma.master.leader.job_outputs import job_outputs_for
 from depalma.master.leader.reuse.contents import Contents, Listing, Stored, listing_of_members
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.gangs import checkpoint_owner
@@ -107,7 +107,7 @@ class Given:
         """Returns the parts that all tasks have."""
         if self._shared is None:
             self._shared = await self.from_submission()
-            if outputs := job_outputs_for(self._jobs, self.job.spec):
+            if outputs := await job_outputs_for(self._context.blobs, self._jobs, self.job):
                 self._shared["the files of earlier jobs"] = await self._outputs(outputs)
             self._shared_digest = _digest_of(self._shared)
         return self._shared
@@ -166,7 +166,7 @@ class Given:
             parts["its own files"] = await self._own_files(spec.each_file.tree, index)
         if sources := job.sources.of_task(index - job.first) if job.sources else ():
             parts["the results of its futures"] = _part([(one.key, self._result(one.job, one.task)) for one in sources])
-        if outputs := await attempt_outputs_for(self._context.blobs, self._jobs, spec, index) if spec.after else ():
+        if outputs := await job_outputs_for(self._context.blobs, self._jobs, job, index) if spec.after else ():
             parts["its files of earlier jobs"] = await self._outputs(outputs)
         if digests := self._inherited_checkpoint(index):
             parts["the checkpoint that it starts from"] = await self._files([("", Stored(one)) for one in digests])
