@@ -143,10 +143,10 @@ class AttemptInputs:
                 return await self._blobs.have(digest, FETCH_FOR_S)
 
             for output in job_outputs:
-                with _errors_about(f"the output files of job {output.source}", output.digest):
-                    with contextlib.suppress(DepalmaError) if output.is_optional else contextlib.nullcontext():
-                        packed = await self._left_files.fetch(output, pins) if output.left_on else output
-                        files.job_outputs.append((output, await fetched(packed.digest)))
+                excused = contextlib.suppress(DepalmaError) if output.is_optional else contextlib.nullcontext()
+                with _errors_about(f"the output files of job {output.source}", output.digest), excused:
+                    packed = await self._left_files.fetch(output, pins) if output.left_on else output
+                    files.job_outputs.append((output, await fetched(packed.digest)))
             if spec.each_file is not None and (tree := spec.each_file.tree) is not None:
                 with _errors_about("the task's own files", tree.digest):
                     if attempt.argument.argument_blob:

@@ -283,9 +283,8 @@ def _taken_from(source: Job, dependency: Dependency, names: Names, *, only_store
     files = yield from _find_files(source, task, names)
     if only_stored:  # Left files cannot be compared, and a task that is reused has none.
         files = replace(files, left={}, needed_hosts=set())
-    is_retried = not end_of(source, task) or (
-        task is None and source.finished_at != finished_at
-    )  # perhaps during a pause
+    # A retry may have begun and ended during the pauses.
+    is_retried = not end_of(source, task) or (task is None and source.finished_at != finished_at)
     if is_retried and dependency.when != "ok":
         return [replace(taken, problem=f"{dependency.source} is being retried; retry this job when it has ended")]
     if not files and must_have_files(source, dependency):
