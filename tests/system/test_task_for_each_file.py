@@ -162,7 +162,7 @@ def test_a_host_takes_only_its_part_from_whoever_has_the_files(
 
 @pytest.mark.long
 def test_a_data_set_gives_its_files_with_their_modes_also_behind_links(client: Client, tmp_path: Path) -> None:
-    write(tmp_path, {"a.txt": "a", "x/y/b.txt": "b" * 5000, "x/c.csv": "c", "dir.txt/d": "d"})
+    write(tmp_path, {"a.txt": "a", "x/y/b.txt": "b" * 5000, "x/c.csv": "c", ".old/e.txt": "e"})
     (tmp_path / "a.txt").chmod(0o751)
     (tmp_path / "x/link.txt").symlink_to("../a.txt")
     os.link(tmp_path / "x/y/b.txt", tmp_path / "z.txt")

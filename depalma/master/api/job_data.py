@@ -8,16 +8,17 @@ from collections.abc import Mapping, Sequence
 from msgspec.structs import replace
 
 from depalma import items
-from depalma.common.event_loop import Slices
+from depalma.common.event_loop import Slices, in_slices
 from depalma.common.files import names
+from depalma.master.api.join_limits import check_growth, check_limits
 from depalma.master.api.permissions import not_a_reader
 from depalma.master.api.problems import Problem, bad_field, shown
 from depalma.master.api.services import RequestContext
 from depalma.master.api.submission import check_spec, prepare_payload
 from depalma.master.blobs.service import BlobService
-from depalma.master.leader.job_outputs import NO_FILES, files_of, has_too_many_tasks, must_have_files
+from depalma.master.leader.job_outputs import NO_FILES, has_files, must_have_files
 from depalma.master.state.cluster_state import ClusterState
-from depalma.master.state.commands import AddSchedule, AnyLogCommand, SubmitGraph, SubmitJob
+from depalma.master.state.commands import AddSchedule, AddTasks, AnyLogCommand, SubmitGraph, SubmitJob
 from depalma.master.state.handlers.validation import spec_problem
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.awaited_ends import end_of
@@ -57,6 +58,8 @@ async def with_data_versions(api: RequestContext, command: AnyLogCommand) -> Any
 
     Errors: Problem, NoMajority.
     """
+    if isinstance(command, AddTasks):
+        check_growth(api, command)
     if isinstance(command, SubmitJob | AddSchedule) and _takes_data(command.spec):
         await api.services.barrier()  # a new leader may not have applied the newest version yet
         return replace(command, spec=await spec_with_data_versions(api, command.spec))
@@ -81,10 +84,11 @@ async def spec_with_data_versions(api: RequestContext, spec: JobSpec, graph: Seq
         (spec,) = _with_followed_tasks(api.state.jobs, [spec])
     if spec.each_file is not None:
         spec = await _with_own_tree(api, spec, spec.each_file)
+    await check_limits(api, spec, graph)
     _check_checkpoint(api, spec)
     for dependency in spec.after:
         if dependency.files:
-            _check_has_files(api, dependency, graph)
+            await _check_has_files(api, dependency, graph)
     if graph:
         spec = replace(spec, after=tuple(_with_job_name(one, graph) for one in spec.after))
     return replace(spec, data=tuple([await _version_of(api, wanted) for wanted in spec.data]))
@@ -132,7 +136,7 @@ def _check_checkpoint(api: RequestContext, spec: JobSpec) -> None:
             raise Problem("job_removed" if source.removed else "bad_field", f"checkpoint: {error}") from None
 
 
-def _check_has_files(api: RequestContext, dependency: Dependency, graph: Sequence[JobSpec]) -> None:
+async def _check_has_files(api: RequestContext, dependency: Dependency, graph: Sequence[JobSpec]) -> None:
     """Refuses an input from a job or task that is already known to have no files.
 
     An unknown source, or one that the caller may not read, passes here and is refused by later checks.
@@ -145,7 +149,7 @@ def _check_has_files(api: RequestContext, dependency: Dependency, graph: Sequenc
         if task is not None and not job.has(task) and not (job.open or job.awaits_tasks):
             raise Problem("unknown_task", f"inputs: {job.no_such_task(task)}")
         is_due = must_have_files(job, dependency) and end_of(job, task) == "succeeded"
-        if is_due and not has_too_many_tasks(job, task) and not files_of(job, task):
+        if is_due and not await in_slices(has_files(job, task)):
             raise Problem("bad_field", f"inputs: {dependency.source} {NO_FILES}")
     elif -len(graph) <= job_id < 0:
         source = graph[-1 - job_id]
