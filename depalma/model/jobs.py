@@ -58,7 +58,7 @@ class Dependency(Struct, frozen=True, omit_defaults=True, gc=False, forbid_unkno
 
     job: int  #: in a graph, -1 is the first job of the same submission, -2 the second, and so on
     when: Literal["ok", "fail", "any"] = "ok"
-    each: bool = False  #: each task waits for that job's task of equal index, not for the whole job
+    each: bool = False  #: each task waits for its partners among that job's tasks, not for the whole job
     #: the directory in which each task finds that job's output files, `.` for its own; empty = it gets none
     files: str = ""
     checkpoint: bool = False  #: the tasks start from that job's checkpoint
@@ -67,6 +67,7 @@ class Dependency(Struct, frozen=True, omit_defaults=True, gc=False, forbid_unkno
     job_name: str = ""  #: the name by which the user gave that job as an input; empty = by its id
     #: the waiting job gets a task for each of that job's files that match, or with `each` for each of its tasks
     gives_tasks: bool = False
+    by_name: bool = False  #: set by the leader: partners are found by their names, and not by equal index
 
     @property
     def source(self) -> str:
@@ -173,6 +174,7 @@ class Columns(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     names: tuple[str, ...] = ()  #: as `--header` gives them
     in_rows: bool = False  #: a task's argument is a row (map_rows.py); otherwise it is the task's only value
     literal_braces: bool = False  #: only `{}` is replaced
+    mixed: tuple[int, ...] = ()  #: the columns, from 0, in which the rows of some group disagree; no task may use them
 
 
 class Script(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
@@ -669,6 +671,7 @@ def slots_of(cpus: float) -> float:
 def jobs_read_by(spec: JobSpec) -> set[int]:
     """Returns the jobs whose results a job gets. Its user must be allowed to read them, and they are kept for it."""
     with_files = {one.job for one in spec.after if (one.files or one.checkpoint or one.gives_tasks) and one.job > 0}
-    if spec.each_file is not None and spec.arguments is None:  # Its tasks have yet to be paired with theirs.
+    if (spec.each_file is not None and spec.arguments is None) or any(one.by_name for one in spec.after):
+        # Its tasks have yet to be paired with theirs.
         with_files.update(one.job for one in spec.after if one.each and one.job > 0)
     return source_jobs(spec.sources) | with_files

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from depalma.model.jobs import Columns, JobSpec
-from depalma.model.submission.map_rows import Row, row_in
+from depalma.model.submission.map_rows import NamedRow, Row, row_in
 from depalma.model.submission.map_template import REPLACEMENT, filled, unknown_names, with_positions
 from depalma.model.text.amounts import counted
 
@@ -46,7 +46,9 @@ def namer(by: str, columns: Columns) -> Callable[[Row], str]:
     Without `by`, the cells are the parts of that path. That names a file by its path, and holds for the jobs of 0.7.
     """
     text = by_text(by, columns)
-    return lambda row: _as_path(filled(text, row, 0) if by else "/".join(row))
+    return lambda row: (
+        row.name if isinstance(row, NamedRow) else _as_path(filled(text, row, 0) if by else "/".join(row))
+    )
 
 
 def by_text(by: str, columns: Columns) -> str:
