@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 from msgspec import Struct
@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from depalma.master.state.attempt_history import AttemptHistory
 from depalma.master.state.completions import Completions, FinishedTask
 from depalma.master.state.job_sources import JobSources
+from depalma.master.state.pairs import Pairs
 from depalma.master.state.queue.resource_requests import ResourceRequest, request_of
 from depalma.master.state.resumption import Resumption
 from depalma.master.state.task_keys import TaskId, TaskKeys
@@ -132,6 +133,7 @@ class JobRecord:
         "login",
         "masks",
         "open",
+        "pairs",
         "paused_s",
         "paused_since",
         "queue",
@@ -185,6 +187,8 @@ class JobRecord:
         self.asleep = spec.start_at > submitted_at  #: its `start_at` is still in the future
         self.unmet = NOTHING_UNMET  #: the dependencies that are not met yet, as an ordered set
         self.masks = bytearray()  #: by position, a bit for each dependency between tasks that is unmet; empty = none
+        #: By followed job, where partners are not those of equal index. None until the leader has compared the names.
+        self.pairs = None if spec.after and any(one.by_name for one in spec.after) else NO_PAIRS
         self.blocked = 0  #: tasks that wait for tasks of other jobs, or for the time of their next attempt
         self.delayed: dict[int, float] = {}  #: by position, when the back-off of a blocked task ends
         self.first = spec.first_index
@@ -284,6 +288,17 @@ class JobRecord:
         if self.keys is None or self.held or self.suspension or self.waits:
             return False
         return self.keys.first_due(self.states) >= 0
+
+    def partners_in(self, source: JobRecord, index: int) -> Sequence[int]:
+        """Returns the indices of the tasks that a task waits for, in a job that this one follows task by task.
+
+        They are in order. There are none until the job is paired, and none of its tasks starts before that.
+        """
+        if self.pairs is None:
+            return ()
+        if (pairs := self.pairs.get(source.id)) is None:
+            return (index,)
+        return [source.first + position for position in pairs.partners_of(index - self.first)]
 
     def origin_of(self, index: int) -> TaskId | None:
         """Returns the task that has computed the result of a reused one; None for any other."""
@@ -527,6 +542,7 @@ class JobRecord:
 
 #: Empty containers that all jobs share, to save memory. They must never be changed.
 NO_GANGS: dict[int, GangRun] = {}
+NO_PAIRS: dict[int, Pairs] = {}
 NOTHING_UNMET: dict[Dependency, None] = {}
 #: Stands for "no task has ended yet", so that a queued job has no columns; never appended to.
 NOTHING_DONE = Completions(0)

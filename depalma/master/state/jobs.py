@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from depalma.master.state.job_record import NOTHING_UNMET, Attempt, Suspension
 from depalma.master.state.job_tasks import JobTasks
+from depalma.master.state.pairs import Pairing, Pairs
 from depalma.master.state.queue.resource_requests import request_of
 from depalma.master.state.resumption import Resumption
 from depalma.master.state.steps import Steps, batches
@@ -21,7 +22,7 @@ from depalma.master.state.task_states import (
 )
 from depalma.master.state.unmet_needs import UnmetNeed
 from depalma.model import Dependency, Payload
-from depalma.model.jobs import EachFile
+from depalma.model.jobs import Columns, EachFile
 from depalma.model.software.environments import environment_key
 
 __all__ = ["Attempt", "Job", "Suspension"]
@@ -147,8 +148,26 @@ class Job(JobTasks):
 
     # ------------------------------------------------------------ waiting for other jobs
 
+    def pair(self, pairing: Pairing) -> None:
+        """Gives the tasks their partners, and a follower its tasks. The caller applies what has ended."""
+        self.pairs = {table.job: Pairs(table) for table in pairing.tables}
+        if pairing.arguments is not None:
+            self.take_tasks(pairing.count, pairing.arguments)
+            self.change_spec({"columns": replace(self.spec.columns or Columns(), mixed=pairing.mixed)})
+
+    def await_partners(self) -> Steps[None]:
+        """Lets the retried tasks of a job that has failed before it was paired wait for their partners again."""
+        each = [one for one in self.spec.after if one.each]
+        self.unmet = dict.fromkeys(one for one in self.spec.after if one.each or one in self.unmet)
+        self.masks = self.masks or bytearray(self.total)
+        for batch in batches(self.positions_of(QUEUED)):
+            self.block_queued(batch)
+            for position in batch:
+                self.masks[position] = (1 << len(each)) - 1
+            yield
+
     def wait_for(self, after: tuple[Dependency, ...]) -> None:
-        """Sets the unmet dependencies of a job, and blocks its tasks if each waits for the task of equal index in
+        """Sets the unmet dependencies of a job, and blocks its tasks if each waits for its partners in
         another job. An empty `after` clears the dependencies.
         """
         self.unmet = dict.fromkeys(after) or NOTHING_UNMET
@@ -203,7 +222,7 @@ class Job(JobTasks):
             self.unmet = NOTHING_UNMET  # an emptied dict keeps its memory
 
     def block(self, mask: int) -> None:
-        """Blocks every task of a new job. Each bit of `mask` stands for one dependency on a task of equal index."""
+        """Blocks every task of a new job. Each bit of `mask` stands for one job that it follows task by task."""
         total = len(self.states)
         self.masks = bytearray([mask]) * total
         self.states = bytearray([BLOCKED]) * total

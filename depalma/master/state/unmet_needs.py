@@ -10,7 +10,7 @@ from msgspec import Struct
 class UnmetNeed(Struct, frozen=True, array_like=True, gc=False):
     """Something of another job that can no longer come."""
 
-    #: the end of the job; its task of the same index; such a task that the job lacks; or the result of `task`
+    #: the end of the job; a partner among its tasks; a task of equal index that it lacks; or the result of `task`
     kind: Literal["job", "same_task", "absent_task", "result"]
     job: int
     task: int = 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from depalma.master.state.commands.base import LogCommand
+from depalma.master.state.pairs import Pairing
 from depalma.model import JobSpec, Payload
 from depalma.model.submission.job_changes import JobChanges
 from depalma.model.submission.sources import SourceGroup
@@ -48,6 +49,18 @@ class AddFileTasks(LogCommand, frozen=True, tag="job.add_file_tasks"):
     count: int
     at: float
     packed_from: str = ""
+    problem: str = ""
+
+
+class PairTasks(LogCommand, frozen=True, tag="job.pair_tasks"):
+    """Gives a job that follows others by name its partners, and its tasks if it has none of its own.
+
+    With a `problem`, it fails the job instead. A repeat is refused, since the job then waits no longer.
+    """
+
+    job: int
+    pairing: Pairing
+    at: float
     problem: str = ""
 
 

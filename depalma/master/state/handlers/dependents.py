@@ -124,4 +124,6 @@ def _waits_again(job: Job, index: int, source: Job) -> bool:
     need = record.unmet_need
     if job.cancelled:
         return not record.error or (need is not None and need.kind in ("same_task", "absent_task"))
-    return need == UnmetNeed("same_task", source.id) and source.outcome(index) is None
+    if need != UnmetNeed("same_task", source.id):
+        return False
+    return any(source.outcome(partner) is None for partner in job.partners_in(source, index))

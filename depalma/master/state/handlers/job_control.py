@@ -190,7 +190,8 @@ def retry_problem(state: ClusterState, job: Job, command: RetryJobs) -> LogComma
         return LogCommandRejected(
             "job_cancelled", f"job {job.id} was cancelled: nothing of it runs again; submit it anew"
         )
-    wrong = rerun_problem(state, job) if command.cancelled and was_cancelled(job) else None
+    waits_again = (command.cancelled and was_cancelled(job)) or (job.pairs is None and job.is_final)
+    wrong = rerun_problem(state, job) if waits_again else None
     if wrong is None and command.changes:
         wrong = change_problem(state, job, command.changes.given(), command.at)
     return wrong
@@ -213,7 +214,9 @@ def _retry(state: ClusterState, job: Job, command: RetryJobs) -> Steps[bool]:
         change_job(state, job, changes, command.at)
     detail = {"by": command.by, "tasks": tasks, **_detail(changes)}
     state.events.add("job.retried", command.at, job=job.id, detail=detail)
-    if reruns:
+    if job.pairs is None:
+        yield from job.await_partners()
+    if reruns or job.pairs is None:
         yield from watch(state, job, command.at)
         for number in range(len(job.sources.groups) if job.sources else 0):
             yield from task_sources.watch(state, job, number, command.at)

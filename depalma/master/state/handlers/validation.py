@@ -215,8 +215,6 @@ def _each_file_problem(spec: JobSpec) -> LogCommandRejected | None:
         giver and (giver.task is not None or giver.each == bool(own.pattern))
     ):
         return bad_field("each_file", given, "one job or data set to find the files in, or arguments that name them")
-    if own.pattern and any(one.each for one in spec.after):
-        return bad_field("after.each", True, "not beside each_file, whose tasks have no partners")
     if own.paths != (("{}",) if own.pattern else ()) or (own.data is not None and not own.pattern):
         return bad_field("each_file.paths", list(own.paths), "only {} beside a pattern, and none without one")
     return None
@@ -594,6 +592,8 @@ def _dependency_problem(one: Dependency) -> LogCommandRejected | None:
     """Refuses a dependency whose job name is too long, or whose awaited task conflicts with its other fields."""
     if _too_long([one.job_name]):
         return bad_field("after.job_name", one.job_name, "the name of a job")
+    if one.by_name and not one.each:
+        return bad_field("after.by_name", True, "only beside `each`")
     if one.task is None:
         return None
     if one.each or (one.checkpoint and one.checkpoint_task != one.task):

@@ -1,13 +1,14 @@
 """Dependencies: jobs and tasks that wait for the end of others. [pure]
 
-A job keeps what it still waits for (`Job.unmet`); a task that waits for tasks of equal index has a bit for each in
+A job keeps what it still waits for (`Job.unmet`); a task that waits for partners has a bit for each of their jobs in
 `Job.masks`. `waiters.py` has the reverse index.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
 from itertools import groupby, islice
+from operator import itemgetter
 from typing import Final
 
 from depalma.master.state.cancelled_tasks import CancelledTasks
@@ -24,11 +25,18 @@ from depalma.master.state.steps import Steps, at_once, batches
 from depalma.master.state.task_states import BLOCKED, CUT_SHORT_CODES, WORDS
 from depalma.master.state.unmet_needs import UnmetNeed
 from depalma.model import Dependency, JobSpec
-from depalma.model.data.each_file import giver_of
+from depalma.model.data.each_file import giver_of, lacks_tasks
 from depalma.model.task_states import DONE_STATES, FAILURE_STATES, FINAL_STATES, STATES
 
 _MEETS: Final = {"ok": frozenset(DONE_STATES), "fail": frozenset(FAILURE_STATES), "any": FINAL_STATES}
 _EXPECTED: Final = {"ok": "succeed", "fail": "fail", "any": "end"}
+#: By condition and state: the partner of the lowest rank speaks for a group that has ended. So a group is like a job:
+#: one failure is its failure, and it was cut short only if all members were.
+_RANKS: Final = {
+    "ok": [(word in DONE_STATES) + (code in CUT_SHORT_CODES) for code, word in enumerate(WORDS)],
+    "fail": [int(word not in FAILURE_STATES) for word in WORDS],
+    "any": [0] * len(WORDS),
+}
 #: Jobs that are named one by one when all of them are waited for.
 _NAMED = 3
 
@@ -43,8 +51,13 @@ def jobs_after_problem(state: ClusterState, spec: JobSpec) -> LogCommandRejected
 
 def each_problem(spec: JobSpec, named: Callable[[int], JobSpec]) -> LogCommandRejected | None:
     """Refuses task-by-task dependencies on arrays with other indices, and on gangs, whose success can be taken back."""
-    if any(one.each and named(one.job).indices != spec.indices for one in spec.after):
+    by_index = [one.job for one in spec.after if one.each and not one.by_name]
+    if by_index and lacks_tasks(spec) and spec.each_file and spec.each_file.pattern:
+        return bad_field("after.each", True, "beside each_file, only for a job whose tasks have names too")
+    if any(named(job).indices != spec.indices for job in by_index):
         return bad_field("after.each", True, "for an array with gaps, only if both jobs have the same indices")
+    if any(one.by_name and (named(one.job).open or not named(one.job).count) for one in spec.after):
+        return bad_field("after.by_name", True, "only for a job that has tasks and is not open")
     gang = next((one.job for one in spec.after if one.each and named(one.job).gang), None)
     return bad_field("after.each", True, f"false for job {gang}, whose tasks are in gangs") if gang else None
 
@@ -87,9 +100,21 @@ def watch(state: ClusterState, job: Job, at: float) -> Steps[None]:
         yield from pass_on_tasks(state, job, at)
 
 
+def seeks_partners(jobs: Mapping[int, Job], job: Job) -> bool:
+    """Returns whether a job waits for the leader to compare names, all of which are known by now."""
+    if job.pairs is not None or not job.blocked:
+        return False
+    if lacks_tasks(job.spec) and job.spec.each_file and job.spec.each_file.pattern:
+        return False
+    return not any(lacks_tasks(jobs[one.job].spec) for one in job.spec.after if one.by_name)
+
+
 def _take_tasks(state: ClusterState, job: Job) -> bool:
-    """Gives a job the tasks of the one that it follows task by task, if it lacks its own. Returns whether it did."""
-    giver = giver_of(job.spec) if job.awaits_tasks else None
+    """Gives a follower the tasks of the job that it follows by index, and returns whether it did.
+
+    Old rule: only 0.7 has made such followers. Later ones get their tasks with `PairTasks`.
+    """
+    giver = giver_of(job.spec) if job.awaits_tasks and job.pairs is not None else None
     source = state.jobs[giver.job].spec if giver is not None and giver.each else None
     if source is None or source.arguments is None:
         return False
@@ -221,40 +246,69 @@ def _follow_end(state: ClusterState, source: Job, at: float) -> Steps[dict[int, 
 
 
 def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, seen: int, at: float) -> Steps[None]:
-    """Applies the source's completions after the first `seen` to the job's tasks of equal index: each has its
+    """Applies the source's completions after the first `seen` to the tasks whose partners they are: each has its
     dependency met, or is cancelled. One that waits for the success of a task that was cut short ends like it.
     """
-    if not job.blocked:
+    if not job.blocked or job.pairs is None:
         return
     bit, expected = _bit(job, one), _EXPECTED[one.when]
     cancelled = CancelledTasks(state, job, at, f"waited for tasks of job {source.id} to {expected}")
-    shift = job.first - source.first
-    for ended in source.finished_order.ended_since(seen, range(job.first, job.first + job.total)):
-        waiting = [index - job.first for index in ended if job.masks[index - job.first] & bit]
-        for code, positions in groupby(waiting, lambda position: source.states[position + shift]):
+    need = UnmetNeed("same_task", source.id)
+    for decided in _decided_tasks(job, one, source, seen):
+        for (code, partner), alike in groupby(decided, itemgetter(1, 2)):
+            positions, task = [position for position, _, _ in alike], f"task {source.id}.{partner}"
             if code in CUT_SHORT_CODES and one.when == "ok":
-                _cut_short_with(state, job, list(positions), source, code, at)
+                _cut_short_with(state, job, positions, code, at, f"{task} {STATES[WORDS[code]].verb}", need)
             elif WORDS[code] in _MEETS[one.when]:
                 for position in positions:
                     job.met_by_task(position, bit)
             else:
-                reason = f"waited for task {source.id}.{OWN_INDEX} to {expected}; it {STATES[WORDS[code]].verb}"
-                cancelled.cancel(list(positions), reason, UnmetNeed("same_task", source.id))
+                cancelled.cancel(positions, f"waited for {task} to {expected}; it {STATES[WORDS[code]].verb}", need)
         yield
     cancelled.add_events()
 
 
-def _cut_short_with(state: ClusterState, job: Job, positions: list[int], source: Job, code: int, at: float) -> None:
+def _decided_tasks(job: Job, one: Dependency, source: Job, seen: int) -> Iterator[list[tuple[int, int, str]]]:
+    """Yields, in batches, the waiting tasks whose fate the source's completions after the first `seen` decide.
+
+    Each is its position, and the state and the index of the partner that decides. Apply a batch before the next.
+    """
+    bit, pairs = _bit(job, one), (job.pairs or {}).get(source.id)
+    if pairs is None:
+        for ended in source.finished_order.ended_since(seen, range(job.first, job.first + job.total)):
+            waiting = [index for index in ended if job.masks[index - job.first] & bit]
+            yield [(index - job.first, source.states[index - source.first], OWN_INDEX) for index in waiting]
+        return
+    states, first = source.states, source.first
+    for ended in source.finished_order.ended_since(seen, range(first, first + source.total)):
+        for links in batches((index - first, waiter) for index in ended for waiter in pairs.waiters_of(index - first)):
+            deciders: dict[int, int] = {}
+            for partner, position in links:
+                if position in deciders or not job.masks[position] & bit:
+                    continue
+                if one.when == "ok" and WORDS[states[partner]] not in _MEETS["ok"]:
+                    deciders[position] = partner
+                elif pairs.have_ended(position, states):
+                    deciders[position] = min(pairs.partners_of(position), key=lambda at: _RANKS[one.when][states[at]])
+            yield [(position, states[partner], str(first + partner)) for position, partner in deciders.items()]
+        yield []
+
+
+def _cut_short_with(
+    state: ClusterState, job: Job, positions: list[int], code: int, at: float, reason: str, need: UnmetNeed
+) -> None:
     """Ends blocked tasks in the state of their sources: they might fail for want of what those never wrote."""
-    reason = f"task {source.id}.{OWN_INDEX} {STATES[WORDS[code]].verb}"
-    job.cut_short_blocked(positions, code, at, reason, UnmetNeed("same_task", source.id))
+    job.cut_short_blocked(positions, code, at, reason, need)
     refs = tuple((job.id, job.first + position, 0) for position in positions)
     state.events.add("task.finished", at, refs=refs, words=bytes([code]) * len(refs))
 
 
 def _apply_end(state: ClusterState, job: Job, one: Dependency, source: Job, at: float) -> Steps[None]:
     """Applies the end of the source, or of its awaited task, to a dependent job: meets the dependency, or cancels."""
-    if one.each and one.gives_tasks and job.awaits_tasks:
+    is_unpaired = one.each and job.pairs is None
+    if is_unpaired and not (one.by_name and lacks_tasks(source.spec)):
+        return  # It stays unmet until the names have been compared.
+    if is_unpaired or (one.each and one.gives_tasks and job.awaits_tasks):
         reason = f"was to have the tasks of job {source.id}, which has ended before its files were found"
         yield from state.cancel_in_steps(job, at, reason=reason, need=UnmetNeed("job", source.id))
         return
@@ -297,12 +351,13 @@ def waiting_for(job: Job) -> str:
             if job.awaits_tasks
             else awaited_results(job)
         )
-    names = [
-        f"{'each task of equal index of ' if one.each else ''}{one.source} to {_EXPECTED[one.when]}"
-        for one in islice(job.unmet, _NAMED)
-    ]
+    names = [f"{_tasks_of(one)}{one.source} to {_EXPECTED[one.when]}" for one in islice(job.unmet, _NAMED)]
     more = len(job.unmet) - _NAMED
     return f"waits for {', '.join(names)}{f' and {more} more' if more > 0 else ''}"
+
+
+def _tasks_of(one: Dependency) -> str:
+    return "each task's partners in " if one.by_name else "each task of equal index of " if one.each else ""
 
 
 def check_dependencies(state: ClusterState, must: Callable[[bool, str], None]) -> None:
@@ -326,7 +381,9 @@ def check_dependencies(state: ClusterState, must: Callable[[bool, str], None]) -
             must((mask != 0) == waits, f"{name}: position {position} has mask {mask}")
         for one in job.unmet:
             source = state.jobs.get(one.job)
-            must(source is not None and not end_of(source, one.task), f"{name}: waits for {one.source}, which is over")
+            is_due = source is not None and (not end_of(source, one.task) or (one.each and job.pairs is None))
+            must(is_due, f"{name}: waits for {one.source}, which is over")
+        must(job.pairs is not None or job.blocked + job.done.ended == job.total, f"{name}: starts without partners")
         derived.add(job, {one.job: len(state.jobs[one.job].finished_order) for one in job.unmet})
     must(derived.whole == state.dependents.whole, "the index of jobs that are waited for is not what the jobs say")
     must(derived.each == state.dependents.each, "the index of tasks that are waited for is not what the jobs say")

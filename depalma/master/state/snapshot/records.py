@@ -16,6 +16,7 @@ from depalma.master.state.job_record import NOTHING_ADDED, Chunk, GangRun
 from depalma.master.state.job_sources import JobSources
 from depalma.master.state.jobs import Attempt, Job, Suspension
 from depalma.master.state.kept_workers import KeptWorker
+from depalma.master.state.pairs import Pairs, PairTable
 from depalma.master.state.queue.user_shares import UserUsageRecord
 from depalma.master.state.resumption import Resumption
 from depalma.master.state.task_keys import TaskKeys, TaskKeysRecord
@@ -74,6 +75,7 @@ class JobRecord(Struct, array_like=True, gc=False):
     login: str = ""
     keeps_arguments: bool = False
     keys: TaskKeysRecord | None = None
+    pairs: list[PairTable] | None = []
 
 
 class HostRecord(Struct, array_like=True, gc=False):
@@ -174,6 +176,7 @@ def job_record(
         job.login,
         job.keeps_arguments,
         job.keys.record() if job.keys is not None else None,
+        None if job.pairs is None else [pairs.table for pairs in job.pairs.values()],
     )
 
 
@@ -207,6 +210,8 @@ def job_of(record: JobRecord, seen: dict[Payload, Payload]) -> Job:
     job.keeps_arguments = record.keeps_arguments
     if record.keys is not None:
         job.keys = TaskKeys.of(record.keys)
+    if job.pairs is None and record.pairs is not None:
+        job.pairs = {table.job: Pairs(table) for table in record.pairs}
     job.revision, job.earlier_requests = record.revision, record.earlier_requests
     if job.memory_step or job.revision:
         job.request = job.request_at(job.memory_step)
