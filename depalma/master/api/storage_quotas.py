@@ -22,8 +22,8 @@ from depalma.master.state.queries.lasting_jobs import (
     MAX_KEPT_JOBS,
     MAX_KEPT_TASKS,
     all_unstored_files,
+    held_by,
     kept_jobs,
-    with_sources,
 )
 from depalma.master.state.queue.quotas import Holder
 from depalma.master.state.snapshot.new_cluster import blobs_of_data_sets
@@ -87,7 +87,7 @@ async def _admit_keeping(api: RequestContext, command: AnyLogCommand) -> None:
         case SubmitJob() if command.spec.keep:
             kind, new_specs = "submit", [command.spec]
         case SubmitGraph():
-            kind, new_specs = "graph", [spec for spec in command.specs if spec.keep]
+            kind, new_specs = "graph", _held_steps(command.specs)
         case AddTasks() if command.job in jobs and jobs[command.job].spec.keep:
             kind, added_tasks = "add_tasks", command.count
         case SetJobs() | RetryJobs() if command.changes and command.changes.keep:
@@ -105,11 +105,11 @@ async def _admit_keeping(api: RequestContext, command: AnyLogCommand) -> None:
     try:
         await _check_memory(api, kept, new_specs, added_tasks)
         for user in sorted({job.spec.user for job in newly_kept} | added.keys()):
-            held = await in_slices(with_sources(job for job in kept if job.spec.user == user))
+            held = await _with_sources(api, [job for job in kept if job.spec.user == user], added[user])
             left_bytes = 0
             for job in (job for job in newly_kept if job.spec.user == user):
                 left_bytes += sum(one.size_bytes for one in await in_slices(all_unstored_files(job)))
-            await _check_quota(api, user, held | added[user], left_bytes)
+            await _check_quota(api, user, held, left_bytes)
     except OverQuota:
         await api.services.barrier()
         # The retry of an accepted request must get its original answer, not a refusal.
@@ -117,9 +117,25 @@ async def _admit_keeping(api: RequestContext, command: AnyLogCommand) -> None:
             raise
 
 
+def _held_steps(specs: Sequence[JobSpec]) -> list[JobSpec]:
+    """Returns the jobs of a new graph that are kept, and those of it that are behind them."""
+    held = [place for place, spec in enumerate(specs) if spec.keep]
+    known = set(held)
+    for place in held:
+        taken = {-1 - one.job for one in specs[place].after if one.files or one.checkpoint or one.gives_tasks}
+        held += (new := {source for source in taken - known if 0 <= source < len(specs)})
+        known |= new
+    return [specs[place] for place in held]
+
+
+async def _with_sources(api: RequestContext, kept: list[Job], read: set[int]) -> set[int]:
+    """Returns the ids of the jobs that stay for the sake of the kept ones, and of new ones that read these jobs."""
+    return set(await in_slices(held_by(api.state.jobs, [*kept, *filter(None, map(api.state.jobs.get, read))])))
+
+
 async def _check_memory(api: RequestContext, kept: list[Job], new_specs: Sequence[JobSpec], added_tasks: int) -> None:
     """Refuses to keep more jobs or tasks than the masters' memory allows. The sources of kept jobs count too."""
-    ids = (await in_slices(with_sources(kept))).union(*map(jobs_read_by, new_specs))
+    ids = await _with_sources(api, kept, set[int]().union(*map(jobs_read_by, new_specs)))
     held = list(filter(None, map(api.state.jobs.get, ids)))
     jobs = len(held) + len(new_specs)
     tasks = sum(job.total for job in held) + sum(spec.count for spec in new_specs) + added_tasks

@@ -177,8 +177,35 @@ def test_a_source_is_said_to_stay_as_long_as_the_rule_keeps_it(bench):
     reader = run(bench, model=True, after=taking(source))
     assert alone[:16] < lifetimes(bench, source)[0].how_long[:16] == lifetimes(bench, reader)[0].how_long[:16]
     bench.ok(setting(bench, reader, keep=True))
-    assert lifetimes(bench, source)[0].how_long == f"for as long as job {reader} is kept, which has read this job"
+    assert lifetimes(bench, source)[0].how_long == f"for as long as job {reader} is kept, which was made from it"
     assert due(bench, 365, results_last=False) == []
+
+
+def test_a_kept_job_holds_all_jobs_behind_it_until_it_is_unkept_or_removed(bench):
+    chain = [run(bench, model=True)]
+    before = run(bench, model=True)
+    for _ in range(3):
+        chain.append(run(bench, model=True, after=(*taking(chain[-1]), Dependency(before))))
+    bench.ok(setting(bench, chain[-1], keep=True))
+    assert due(bench, 365, results_last=False) == due(bench, 0, most_jobs=0) == [before]
+    assert bench.ok(c.ForgetJobs(tuple(chain), bench.now, "the store needed room")) == ()
+    assert bench.ok(c.RemoveJobs("", tuple(chain), bench.tick(), unless_kept=tuple(chain))) == ()
+    assert f"job {chain[-1]} is kept" in lifetimes(bench, chain[0])[0].how_long
+    assert [job.id for job in at_once(lasting_jobs.kept_readers(bench.state))[chain[0]]] == chain[-1:]
+
+    bench.ok(setting(bench, chain[-1], keep=False))
+    assert set(chain) <= set(due(bench, 365, results_last=False))
+    bench.ok(setting(bench, chain[-1], keep=True))
+    bench.ok(c.RemoveJobs("", (chain[-1],), bench.tick()))
+    assert set(chain) <= set(due(bench, 365, results_last=False))
+
+
+def test_an_old_log_forgets_the_sources_of_a_kept_jobs_sources_as_it_did(bench):
+    first = run(bench, model=True)
+    second = run(bench, model=True, after=taking(first))
+    run(bench, model=True, after=taking(second), keep=True)
+    bench.state.log_release = 7
+    assert at_once(lasting_jobs.exempt_jobs(bench.state)) & {first, second} == {second}
 
 
 async def test_left_files_become_the_outputs_of_one_task_of_a_kept_job(bench):

@@ -76,7 +76,7 @@ async def _preview(api: Api, wanted: JobsToRemove, planned: JobsRemoved) -> Prev
         loses.append(f"--keep was meant to protect {ids_named(planned.kept)}.")
     left = {*wanted.jobs, *wanted.unless_kept}.difference(planned.removed)
     obstacles = dict.fromkeys(sorted(left), "it has no files any more")
-    obstacles |= dict.fromkeys(planned.spared, "it is kept, or read by a kept job; only its name removes such a job")
+    obstacles |= dict.fromkeys(planned.spared, "it is kept, or behind a kept job; only its name removes such a job")
     will_not, digest = refusals("removed", obstacles), digest_of(planned.removed, planned.kept)
     return Preview(will=will, loses=loses, will_not=will_not, jobs=[*planned.removed], digest=digest)
 

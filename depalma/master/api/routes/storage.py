@@ -16,12 +16,12 @@ from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.routes.job_listing import MAX_PAGE
 from depalma.master.api.schemas import Empty
 from depalma.master.state.jobs import Job
-from depalma.master.state.queries.lasting_jobs import with_sources
 from depalma.master.state.queries.waits import awaiting_room_by_user
 from depalma.master.state.steps import Steps
 from depalma.model.data.checkpoints import HeldData
 from depalma.model.data.digests import is_chunked, where_it_may_be
 from depalma.model.data.storage import HostedBlob, HostStorage, OldJob, StorageView, UserStorage
+from depalma.model.jobs import jobs_read_by
 from depalma.model.protocols.blobs import FileSizes
 
 _MOST_LISTED = 100
@@ -44,7 +44,7 @@ async def spare(api: Api, request: web.Request) -> web.StreamResponse:
         raise bad_field("jobs", f"{len(wanted.jobs)} ids", f"up to {MAX_PAGE} in one request")
     readable = [job for job in map(api.state.jobs.get, wanted.jobs) if job and api.caller.may_read(job)]
     if old_jobs := api.services.blobs.room.old_jobs:
-        old_jobs.spare(await in_slices(with_sources(readable)))
+        old_jobs.spare({job.id for job in readable}.union(*(jobs_read_by(job.spec) for job in readable)))
     return api.reply(request, Empty())
 
 

@@ -9,7 +9,8 @@ from aiohttp import web
 from depalma.common.config import Settings
 from depalma.common.event_loop import in_slices
 from depalma.master.api.context import Api, now
-from depalma.master.api.views.caches import CACHES
+from depalma.master.api.views.caches import CACHES, Caches
+from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.jobs import Job
 from depalma.master.state.queries.lasting_jobs import (
     DAY_S,
@@ -23,23 +24,34 @@ from depalma.master.state.queries.lasting_jobs import (
     stores_left_files,
     unstored_files,
 )
+from depalma.master.state.steps import Steps
 from depalma.model.data.storage import Lifetime
 from depalma.model.jobs import script_of
 
 
 async def find_lifetimes(api: Api, request: web.Request, job: Job) -> tuple[Lifetime, ...]:
-    """Asks the rule that removes jobs about one job. Only the jobs that have read it matter, so only they are read."""
+    """Asks the rule that removes jobs about one job. Only the jobs that follow it matter, so only they are read."""
     if job.finished_at is None:
         return ()
     state, settings = api.state, api.services.config.settings
-    dependents = await in_slices(request.app[CACHES].dependents.of(state, job.id, most=None))
-    jobs = {one.id: one for one in (job, *map(state.jobs.get, dependents)) if one is not None}
+    jobs = await in_slices(_with_descendants(state, request.app[CACHES], job))
     rule = HistoryRule(settings.history_days, settings.history_jobs, settings.results_last)
     ended = await in_slices(ended_among(jobs, rule))
     problem = api.services.kept_files.problem(job.id) if api.leads else ""
     if problem and not api.caller.may_read(job):  # It may name files.
         problem = "some cannot be stored"
     return lifetimes_of(job, ended, settings, now(), problem)
+
+
+def _with_descendants(state: ClusterState, caches: Caches, job: Job) -> Steps[dict[int, Job]]:
+    jobs, unread = {job.id: job}, [job.id]
+    for source in unread:
+        for one in (yield from caches.dependents.of(state, source, most=None)):
+            if one in state.jobs and one not in jobs:
+                jobs[one] = state.jobs[one]
+                unread.append(one)
+        yield
+    return jobs
 
 
 def lifetimes_of(job: Job, ended: EndedJobs, settings: Settings, now: float, problem: str = "") -> tuple[Lifetime, ...]:
@@ -92,7 +104,7 @@ def _in_store(job: Job, ended: EndedJobs, old_at: float, now: float) -> str:
     if keeper := ended.kept_by.get(job.id):
         if keeper == job.id:
             return "until you remove the job (--keep)"
-        return f"for as long as job {keeper} is kept, which has read this job"
+        return f"for as long as job {keeper} is kept, which was made from it"
     if _stays_while_room(job, ended):
         how_long = "while the store has room" if old_at < now else f"until {_day(old_at)}, then while there is room"
     else:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import repeat
@@ -33,12 +33,12 @@ class HistoryRule(NamedTuple):
 
 @dataclass
 class EndedJobs:
-    """The ended jobs that may be forgotten: neither kept, nor read by a kept or an unfinished job."""
+    """The ended jobs that may be forgotten: neither kept, nor behind a kept job, nor read by an unfinished one."""
 
     jobs: list[Job] = field(default_factory=list)  #: the oldest first
     #: By job, the time from which its age counts: its end, or that of the last job with results that has read it.
     since: dict[int, float] = field(default_factory=dict)
-    kept_by: dict[int, int] = field(default_factory=dict)  #: by job, itself if it is kept, or else a kept reader
+    kept_by: dict[int, int] = field(default_factory=dict)  #: by job, the nearest kept job that was made from it
     lasting: set[int] = field(default_factory=set)  #: the jobs that age alone does not remove
     with_files: set[int] = field(default_factory=set)  #: those of them that last for outputs or a checkpoint
 
@@ -115,32 +115,40 @@ def kept_jobs(state: ClusterState) -> Steps[list[Job]]:
     return kept
 
 
-def with_sources(jobs: Iterable[Job]) -> Steps[set[int]]:
-    """Returns the ids of these jobs, and of the jobs whose files or results they need to run again.
+def held_by(jobs: Mapping[int, Job], holders: Iterable[Job]) -> Steps[dict[int, int]]:
+    """Returns by id these jobs, the jobs whose files or results they took, the sources of those, and so on.
 
-    The sources of those sources do not count. Otherwise a job that goes on from yesterday's checkpoint every day would
-    hold all of its ancestors for ever.
+    Each has the id of the nearest of the `holders`.
     """
-    found: set[int] = set()
-    for job in jobs:
-        found |= {job.id} | jobs_read_by(job.spec)
+    found = {job.id: job.id for job in holders}
+    unread = deque(found)
+    while unread:
+        if job := jobs.get(unread.popleft()):
+            for source in sorted(one for one in jobs_read_by(job.spec) if one not in found):
+                found[source] = found[job.id]
+                unread.append(source)
         yield
     return found
 
 
 def kept_with_sources(state: ClusterState) -> Steps[set[int]]:
-    """Returns the ids of the jobs with `--keep`, and of the jobs whose files or results these have read."""
+    """Returns the ids of the jobs with `--keep`, and of all jobs behind them."""
     kept = yield from kept_jobs(state)
-    return (yield from with_sources(kept))
+    if state.replays_before(8):  # Old rule: a kept job holds the jobs that it has read, but not their sources.
+        return {job.id for job in kept}.union(*(jobs_read_by(job.spec) for job in kept))
+    return set((yield from held_by(state.jobs, kept)))
 
 
 def kept_readers(state: ClusterState) -> Steps[dict[int, list[Job]]]:
-    """Returns the kept jobs, by the ids of the jobs that they have read."""
-    readers: dict[int, list[Job]] = {}
+    """Returns by the id of each job that is held the kept jobs that hold it. Of those with equal quotas, it has one."""
+    alike: dict[object, list[Job]] = {}
     for job in (yield from kept_jobs(state)):
-        for source in jobs_read_by(job.spec):
-            readers.setdefault(source, []).append(job)
-        yield
+        alike.setdefault((job.spec.user, job.spec.tags, job.spec.group), []).append(job)
+    readers: dict[int, list[Job]] = {}
+    for kept in alike.values():
+        by_id = {job.id: job for job in kept}
+        for source, holder in (yield from held_by(state.jobs, kept)).items():
+            readers.setdefault(source, []).append(by_id[holder])
     return readers
 
 
@@ -158,23 +166,22 @@ def ended_jobs(state: ClusterState, rule: HistoryRule) -> Steps[EndedJobs]:
 
 
 def ended_among(jobs: Mapping[int, Job], rule: HistoryRule, needed: Collection[int] = ()) -> Steps[EndedJobs]:
-    """Returns `ended_jobs` of some jobs. It is right for each job whose readers are among them.
+    """Returns `ended_jobs` of some jobs. It is right for each job whose descendants are among them.
 
     Age counts from a job's end, so that a job that ran for weeks keeps its results as long as any other.
     """
-    ended = EndedJobs()
+    ended, kept = EndedJobs(), []
     for batch in batches(list(jobs.values())):
         for job in batch:
             if is_kept(job):
-                for source_id in jobs_read_by(job.spec):
-                    ended.kept_by.setdefault(source_id, job.id)
-                ended.kept_by[job.id] = job.id
+                kept.append(job)
             if job.finished_at is None:
                 continue
             ended.since[job.id] = max(job.finished_at, ended.since.get(job.id, 0.0))
             if job.id not in needed:
                 ended.jobs.append(job)
             if rule.results_last and has_results(job):
+                # Without `--keep` only its own sources stay with it, or a daily chain would hold all its ancestors.
                 lasting = [job.id]
                 for source in filter(None, map(jobs.get, jobs_read_by(job.spec))):
                     if not source.removed:
@@ -184,6 +191,7 @@ def ended_among(jobs: Mapping[int, Job], rule: HistoryRule, needed: Collection[i
                 if has_outputs(job) or has_checkpoint(job):
                     ended.with_files.update(lasting)
         yield
+    ended.kept_by = yield from held_by(jobs, kept)
     # A job may have been retried or forgotten during the pauses.
     ended.jobs = [job for job in ended.jobs if job.is_final and job.id in jobs and job.id not in ended.kept_by]
     yield
