@@ -45,12 +45,14 @@ def as_inherited(version: Version) -> Version:
 def versions_for(spec: JobSpec, dependency: Dependency, source: Job) -> dict[int, Version]:
     """Returns, by task index, the source's checkpoint that each task of `spec` starts from.
 
-    The result is empty while the source has not ended. Errors: NoCheckpoint.
+    The result is empty while the source has not ended, or its best task is not chosen. Errors: NoCheckpoint.
     """
     if source.removed:
         raise NoCheckpoint(f"the files of job {source.id} were removed")
     if not source.spec.checkpoint:
         raise NoCheckpoint(f"job {source.id} was submitted without --checkpoint")
+    if dependency.best is not None and dependency.task is None:
+        return {}
     origins = _origins(spec, dependency, source)
     if not end_of(source, dependency.task):
         return {}
