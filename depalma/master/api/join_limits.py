@@ -47,7 +47,7 @@ async def check_limits(api: RequestContext, spec: JobSpec, graph: Sequence[JobSp
 def check_growth(api: RequestContext, command: AddTasks) -> None:
     """Refuses tasks for an open job that would then be too large for a job that waits to join it. Errors: Problem."""
     job = api.state.jobs.get(command.job)
-    if job is None or job.total + command.count <= MAX_FILES or api.state.dedup.find("add_tasks", command.request):
+    if job is None or job.total + command.count <= MAX_FILES or api.state.dedup.peek("add_tasks", command.request):
         return
     for waiter in api.state.dependents.whole.get(job.id, ()) if api.caller.may_read(job) else ():
         joining = api.state.jobs[waiter]
