@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
 from depalma import items
 from depalma.common.event_loop import Slices
 from depalma.common.files import names
+from depalma.master.api.followers import Followers
 from depalma.master.api.permissions import not_a_reader
 from depalma.master.api.problems import Problem, bad_field, shown
 from depalma.master.api.services import RequestContext
@@ -19,7 +20,6 @@ from depalma.master.leader.job_outputs import NO_FILES, files_of, has_too_many_t
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import AddSchedule, AnyLogCommand, SubmitGraph, SubmitJob
 from depalma.master.state.handlers.validation import spec_problem
-from depalma.master.state.jobs import Job
 from depalma.master.state.queue.awaited_ends import end_of
 from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, versions_for
 from depalma.model.data.data_sets import DataSet, readers_of
@@ -57,28 +57,27 @@ async def with_data_versions(api: RequestContext, command: AnyLogCommand) -> Any
 
     Errors: Problem, NoMajority.
     """
-    if isinstance(command, SubmitJob | AddSchedule) and _takes_data(command.spec):
-        await api.services.barrier()  # a new leader may not have applied the newest version yet
-        return replace(command, spec=await spec_with_data_versions(api, command.spec))
-    if isinstance(command, SubmitGraph) and any(map(_takes_data, command.specs)):
-        await api.services.barrier()
-        specs, slices = [], Slices()
-        graph = _with_followed_tasks(api.state.jobs, command.specs)
-        for spec in graph:
-            specs.append(await spec_with_data_versions(api, spec, graph))
-            await slices.pause_if_due()
-        return replace(command, specs=tuple(specs))
-    return command
+    if not isinstance(command, SubmitJob | AddSchedule | SubmitGraph):
+        return command
+    is_graph = isinstance(command, SubmitGraph)
+    given = command.specs if isinstance(command, SubmitGraph) else (command.spec,)
+    if not any(map(_takes_data, given)):
+        return command
+    await api.services.barrier()  # a new leader may not have applied the newest version yet
+    followers, specs, slices = Followers(api, given, is_graph=is_graph), [], Slices()
+    marked = await followers.marked()
+    for spec in marked:
+        specs.append(await _with_versions(api, spec, marked if is_graph else ()))
+        await slices.pause_if_due()
+    await followers.check_items()
+    return replace(command, specs=tuple(specs)) if is_graph else replace(command, spec=specs[0])
 
 
-async def spec_with_data_versions(api: RequestContext, spec: JobSpec, graph: Sequence[JobSpec] = ()) -> JobSpec:
+async def _with_versions(api: RequestContext, spec: JobSpec, graph: Sequence[JobSpec]) -> JobSpec:
     """Returns a spec with its data sets pinned to versions, after checking what it takes from other jobs.
 
     `graph` has all specs of the graph that the job belongs to. The negative job ids -1, -2, … refer to these.
-    They must have passed `_with_followed_tasks`.
     """
-    if not graph:
-        (spec,) = _with_followed_tasks(api.state.jobs, [spec])
     if spec.each_file is not None:
         spec = await _with_own_tree(api, spec, spec.each_file)
     _check_checkpoint(api, spec)
@@ -170,35 +169,6 @@ async def _version_of(api: RequestContext, wanted: DataVersion) -> DataVersion:
         check_reader(api, wanted)
     # This also keeps the blob from being collected if the data set is removed before the job is in the log.
     return replace(wanted, tree=await prepare_payload(tree, f"data set {wanted.name}", api.services.blobs))
-
-
-def _with_followed_tasks(jobs: Mapping[int, Job], specs: Sequence[JobSpec]) -> list[JobSpec]:
-    """Marks the commands that get their tasks from the job which they follow task by task.
-
-    These are all that say nothing about their tasks, and follow a job with a task for each file. `specs` are a graph,
-    or one job.
-    """
-    marked = list(specs)
-    followers: dict[int, list[int]] = {}  #: their places, by the id of the job or by its number in the graph
-    for place, spec in enumerate(specs):
-        if _states_no_tasks(spec):
-            for one in filter(lambda one: one.each, spec.after):
-                followers.setdefault(one.job, []).append(place)
-    givers = [(job, jobs[job].spec) for job in followers if job in jobs]
-    givers += [(-1 - place, spec) for place, spec in enumerate(specs)]
-    for job, giver in givers:
-        for place in followers.get(job, ()) if giver.each_file and not (giver.first_index or giver.indices) else ():
-            if (spec := marked[place]).each_file is None:
-                columns = replace(giver.columns or Columns(), literal_braces=(spec.columns or Columns()).literal_braces)
-                after = tuple(replace(one, gives_tasks=one.each and one.job == job) for one in spec.after)
-                marked[place] = replace(spec, each_file=EachFile(paths=()), columns=columns, after=after)
-                givers.append((-1 - place, marked[place]))
-    return marked
-
-
-def _states_no_tasks(spec: JobSpec) -> bool:
-    is_array = spec.count != 1 or spec.is_array or spec.first_index or spec.indices
-    return spec.kind == "command" and spec.arguments is None and not is_array
 
 
 async def _with_checked_tasks(blobs: BlobService, spec: JobSpec) -> JobSpec:

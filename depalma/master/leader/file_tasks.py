@@ -1,6 +1,6 @@
-"""Finds the files for which a job is to have a task each, and gives it these tasks.
+"""Finds the files for which a job is to have a task each, and gives it these tasks, and their partners.
 
-Nothing is remembered here. A new leader sees which jobs still wait, and looks for their files again.
+Nothing is remembered here. A new leader sees which jobs still wait, and does their work again.
 """
 
 from __future__ import annotations
@@ -25,12 +25,16 @@ from depalma.master.blobs.service import BlobService
 from depalma.master.leader.context import LeaderContext
 from depalma.master.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, JobFiles, has_too_many_tasks, named_files_of
 from depalma.master.leader.job_packing import pack_tree, upload_tree
-from depalma.master.state.commands import AddFileTasks
+from depalma.master.leader.pairing import NoPartners, pairing_of
+from depalma.master.state.commands import AddFileTasks, PairTasks
 from depalma.master.state.jobs import Job
+from depalma.master.state.pairs import Pairing
+from depalma.master.state.queue.dependencies import seeks_partners
 from depalma.model import INLINE_LIMIT_BYTES, JobSpec, Payload
 from depalma.model.data.each_file import MAX_FILES, giver_of, source_text
-from depalma.model.jobs import EachFile
+from depalma.model.jobs import Columns, EachFile
 from depalma.model.protocols.blobs import FILES_GONE, HOST_AWAY
+from depalma.model.submission.item_names import groups_of
 
 log = logging.getLogger(__name__)
 
@@ -77,8 +81,22 @@ async def find_files(blobs: BlobService, jobs: Mapping[int, Job], spec: JobSpec)
     if not paths:
         some = ", ".join(map(repr, islice(index.files(), _NAMED_FILES)))
         raise NoFiles(f"no file matches; there are files such as {some}" if some else "there is no file at all")
+    if spec.by:
+        await asyncio.to_thread(_check_names, spec, paths)
     packed = items.pack([path.encode(errors="surrogateescape") for path in paths])
     return FoundFiles(len(paths), Payload(inline=packed, size_bytes=len(packed)), own)
+
+
+def _check_names(spec: JobSpec, paths: list[str]) -> None:
+    """Refuses files to which `by` does not give a name each. Errors: NoFiles."""
+    try:
+        groups = groups_of(spec.by, spec.columns or Columns(), [(path,) for path in paths])
+    except ValueError as error:
+        raise NoFiles(f"by: {error}") from None
+    for name, (first, *others) in groups.members.items():
+        if others:
+            advice = "a task has one file, so group their results in a job that follows this one"
+            raise NoFiles(f"by: {paths[first]!r} and {paths[others[0]]!r} both have the name {name!r}; {advice}")
 
 
 async def _tree_of(blobs: BlobService, jobs: Mapping[int, Job], job_id: int, user: str) -> tuple[Payload, str]:
@@ -130,10 +148,16 @@ class FileTasks:
         self._searches: dict[int, asyncio.Task[None]] = {}
 
     def changed(self, job: Job) -> None:
-        """Begins to look for the files of a job, if it is their turn. A new leader calls this for all jobs."""
-        if job.seeks_files and job.id not in self._searches:
-            self._searches[job.id] = asyncio.create_task(self._give_tasks(job.id), name=f"files of job {job.id}")
-            self._searches[job.id].add_done_callback(self._on_end)
+        """Begins to look for files or partners, if it is their turn. A new leader calls this for all jobs."""
+        state = self._context.state
+        waiters = state.dependents.each.get(job.id, ()) if job.spec.each_file else ()  # It may just have got its tasks.
+        for one in (job, *map(state.jobs.__getitem__, waiters)):
+            if self._is_due(one) and one.id not in self._searches:
+                self._searches[one.id] = asyncio.create_task(self._give_tasks(one.id), name=f"tasks of job {one.id}")
+                self._searches[one.id].add_done_callback(self._on_end)
+
+    def _is_due(self, job: Job) -> bool:
+        return job.seeks_files or seeks_partners(self._context.state.jobs, job)
 
     def end(self) -> None:
         """Stops all work."""
@@ -141,32 +165,30 @@ class FileTasks:
             search.cancel()
 
     async def _give_tasks(self, job_id: int) -> None:
-        """Proposes the tasks of a job, or its failure, until it no longer waits for them."""
+        """Proposes the tasks and the partners of a job, or its failure, until it no longer waits for them."""
         context, failures = self._context, 0
         try:
-            while (job := context.state.jobs.get(job_id)) and job.seeks_files:
-                giver = giver_of(job.spec)
+            while (job := context.state.jobs.get(job_id)) and self._is_due(job):
+                giver = giver_of(job.spec) if job.seeks_files else None
+                command_of = self._file_tasks if job.seeks_files else self._partners
                 source = context.state.jobs.get(giver.job) if giver else None
                 try:
                     if source is None or source.is_final:  # It may be retried after it has met the condition `any`.
-                        await context.execute(await self._command(job, is_last_try=failures + 1 >= _TRIES))
+                        await context.execute(await command_of(job, is_last_try=failures + 1 >= _TRIES))
                         continue
                 except (Rejected, NotLeader, OutcomeUnknown, NoMajority, BadBlob, UnknownBlob, OSError) as error:
-                    log.info("the files of job %d: %s", job_id, error)
+                    log.info("the tasks of job %d: %s", job_id, error)
                     failures += isinstance(error, BadBlob | UnknownBlob | OSError) and not _needs_host(error)
                 await asyncio.sleep(_PAUSE_S)
         finally:
             del self._searches[job_id]
 
-    async def _command(self, job: Job, *, is_last_try: bool) -> AddFileTasks:
+    async def _file_tasks(self, job: Job, *, is_last_try: bool) -> AddFileTasks:
         """Returns the log command with a job's tasks or its failure. Errors: those of `find_files` that may pass."""
         context = self._context
         try:
             found = await find_files(context.blobs, context.state.jobs, job.spec)
-            arguments, own = found.arguments, found.each_file
-            if arguments.size_bytes > INLINE_LIMIT_BYTES:
-                digest = await context.blobs.put_bytes(arguments.inline)
-                arguments = Payload(digest=digest, size_bytes=arguments.size_bytes)
+            arguments, own = await self._stored(found.arguments), found.each_file
             return AddFileTasks(job.id, own.tree or Payload(), arguments, found.count, context.wall(), own.packed_from)
         except (NoFiles, ArchiveError, BadBlob, UnknownBlob, OSError) as error:
             is_final = isinstance(error, NoFiles | ArchiveError) or getattr(error, "code", "") == FILES_GONE
@@ -174,6 +196,24 @@ class FileTasks:
                 raise
             problem = f"--each-file {source_text(job.spec)[:_PROBLEM_CHARACTERS]}: {str(error)[:_PROBLEM_CHARACTERS]}"
             return AddFileTasks(job.id, Payload(), Payload(), 0, context.wall(), problem=problem)
+
+    async def _partners(self, job: Job, *, is_last_try: bool) -> PairTasks:
+        """Returns the log command with a job's partners or its failure. Errors: those of `Pairer` that may pass."""
+        context = self._context
+        try:
+            pairing = await pairing_of(context.blobs, context.state.jobs, job)
+            arguments = pairing.arguments and await self._stored(pairing.arguments)
+            return PairTasks(job.id, replace(pairing, arguments=arguments), context.wall())
+        except (NoPartners, BadBlob, UnknownBlob, OSError) as error:
+            if not isinstance(error, NoPartners) and (_needs_host(error) or not is_last_try):
+                raise
+            return PairTasks(job.id, Pairing(), context.wall(), f"--after-each: {str(error)[:_PROBLEM_CHARACTERS]}")
+
+    async def _stored(self, arguments: Payload) -> Payload:
+        """Returns inline arguments as the log may have them."""
+        if arguments.size_bytes <= INLINE_LIMIT_BYTES:
+            return arguments
+        return Payload(digest=await self._context.blobs.put_bytes(arguments.inline), size_bytes=arguments.size_bytes)
 
 
 def _needs_host(error: Exception) -> bool:

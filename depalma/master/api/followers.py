@@ -1,0 +1,96 @@
+"""Marks the submitted jobs that follow others by name, and refuses what can be known of their items by then."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from graphlib import CycleError, TopologicalSorter
+
+from msgspec.structs import replace
+
+from depalma.common.event_loop import Slices
+from depalma.master.api.permissions import check_job
+from depalma.master.api.problems import Problem
+from depalma.master.api.route_permissions import Permission
+from depalma.master.api.services import RequestContext
+from depalma.master.leader.pairing import NoPartners, Pairer
+from depalma.model.jobs import JobSpec
+from depalma.model.submission.followers import FOLLOWS, as_follower
+from depalma.model.submission.item_names import has_names
+
+
+class Followers:
+    """The jobs of one submission, which have the ids -1, -2 and so on here. Errors: Problem."""
+
+    def __init__(self, api: RequestContext, specs: Sequence[JobSpec], *, is_graph: bool) -> None:
+        self._api = api
+        self._is_graph = is_graph
+        self._specs = {-1 - place: spec for place, spec in enumerate(specs)}
+        self._earlier: dict[int, JobSpec] = {}
+        followed = {job: [one.job for one in spec.after if one.each] for job, spec in self._specs.items()}
+        try:
+            self._order = [job for job in TopologicalSorter(followed).static_order() if followed.get(job)]
+        except CycleError:  # It is refused later, with the jobs that it consists of.
+            self._order = []
+
+    async def marked(self) -> list[JobSpec]:
+        """Returns the specs with their `by_name`. A command that states no tasks becomes a follower if it can."""
+        slices = Slices()
+        for job in self._order:
+            try:
+                self._specs[job] = self._marked(self._specs[job])
+            except ValueError as error:
+                raise self._refusal(job, error) from None
+            await slices.pause_if_due()
+        return list(self._specs.values())
+
+    async def check_items(self) -> None:
+        """Refuses jobs that the leader would fail for their items. Their arguments must have been checked."""
+        pairer = Pairer(self._api.services.blobs, self._spec_of, self._label_of)
+        for job in self._order:
+            try:
+                if pairer.can_pair(job):
+                    await pairer.tables(job)
+            except NoPartners as error:
+                raise self._refusal(job, error) from None
+
+    def _marked(self, spec: JobSpec) -> JobSpec:
+        """Marks a spec after those that it follows. Errors: ValueError."""
+        is_array = spec.count != 1 or spec.is_array or spec.first_index or spec.indices
+        has_source = spec.arguments is not None or spec.each_file not in (None, FOLLOWS)
+        lacks_source = spec.kind == "command" and not (has_source or is_array or spec.open)
+        is_named = lacks_source or (_has_items(spec) and has_names(spec))
+        maps = [one.job for one in spec.after if one.each and self._is_map(one.job)]
+        named = [job for job in maps if has_names(self._spec_of(job))] if lacks_source or _has_items(spec) else []
+        if (is_named and len(named) < len(maps)) or (named and not is_named):
+            label = next(self._label_of(job) for job in maps if job not in named) if is_named else "this job"
+            raise ValueError(f"the tasks of {label} have no names by which to pair them; give it --by")
+        for source in filter(None, map(self._api.state.jobs.get, named)):
+            check_job(self._api.caller, Permission.OUTPUT, source)  # Messages would tell its columns and names.
+            if source.removed:
+                raise Problem("job_removed", f"after_each: the items of job {source.id} were removed")
+        after = tuple(replace(one, by_name=one.each and one.job in named) for one in spec.after)
+        if not (named and lacks_source):
+            if lacks_source and spec.by:
+                raise ValueError("by: none of the jobs that this one follows has items with names")
+            return replace(spec, after=after)
+        after = tuple(replace(one, gives_tasks=one.by_name and one.job == named[0]) for one in after)
+        return as_follower(replace(spec, after=after), self._spec_of(named[0]))
+
+    def _is_map(self, job: int) -> bool:
+        """Returns whether a job has all its items, or will get them at once. An unknown one is refused later."""
+        if source := self._api.state.jobs.get(job):
+            self._earlier[job] = source.spec
+        return (job in self._earlier or (self._is_graph and job in self._specs)) and _has_items(self._spec_of(job))
+
+    def _spec_of(self, job: int) -> JobSpec:
+        return self._specs[job] if job < 0 else self._earlier[job]
+
+    def _label_of(self, job: int) -> str:
+        return (self._specs[job].name or f"jobs.{-1 - job}") if job < 0 else f"job {job}"
+
+    def _refusal(self, job: int, error: Exception) -> Problem:
+        return Problem("bad_field", f"{self._label_of(job) if self._is_graph else 'after_each'}: {error}")
+
+
+def _has_items(spec: JobSpec) -> bool:
+    return spec.kind == "command" and not spec.open and (spec.arguments is not None or spec.each_file is not None)
