@@ -126,6 +126,8 @@ class EachFile(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tr
     pattern: str = ""
     data: DataVersion | None = None
     packed_from: str = ""  #: set by the leader: a hash of the stored outputs of which `tree` was made
+    #: what each of `paths` was on the submitter's machine. If that has an empty cell, the task gets no such file.
+    local_paths: tuple[str, ...] = ()
 
 
 class Alternative(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
