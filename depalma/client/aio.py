@@ -45,7 +45,7 @@ from depalma.client.results import download as result_download
 from depalma.client.results.task_outcome import Downloaded, error_of, value_of
 from depalma.client.sessions import exec
 from depalma.client.sessions.exec import ExecResult
-from depalma.client.submission import option_checks, sources, specs, submitting
+from depalma.client.submission import map_jobs, option_checks, sources, specs, submitting
 from depalma.client.submission.graphs import JobGraph, expect_notices, resolved, with_projects
 from depalma.client.submission.specs import JobOptions
 from depalma.common.request_trace import RequestTrace, noting
@@ -189,12 +189,14 @@ class AsyncClient(
         *,
         cwd: str | os.PathLike[str] = "",
         array: int | str | None = None,
-        arguments: Iterable[specs.CommandArgument] | None = None,
+        arguments: map_jobs.Arguments | None = None,
+        csv: str | os.PathLike[str] | None = None,
+        literal_braces: bool = False,
         **options: Unpack[JobOptions],
     ) -> AsyncJobHandle:
-        """Runs a program: once, or once for each index of `array`, or once for each of `arguments`."""
-        prepared = specs.command_job(argv, cwd=cwd, indices=array, arguments=arguments, options=options)
-        return await self._start(prepared)
+        """Runs a program: once, or once for each index of `array`, or once for each item. See `Client.command`."""
+        own = {"cwd": cwd, "array": array, "arguments": arguments, "csv": csv, "literal_braces": literal_braces}
+        return await self._start(map_jobs.command_job(argv, {**options, **own}))
 
     def executor(self, max_workers: int | None = None, **options: Unpack[specs.FunctionOptions]) -> Executor:
         """Returns a `concurrent.futures.Executor`, for `loop.run_in_executor`."""

@@ -32,7 +32,7 @@ from depalma.client.process import lifetime
 from depalma.client.process.weak_list import WeakList
 from depalma.client.sessions import exec
 from depalma.client.sessions.exec import ExecResult
-from depalma.client.submission import option_checks, specs, submitting
+from depalma.client.submission import map_jobs, option_checks, specs, submitting
 from depalma.client.submission.graphs import Graph
 from depalma.client.submission.specs import JobOptions
 from depalma.model import EventView, JobView, ScheduleView
@@ -166,14 +166,20 @@ class Client(
         *,
         cwd: str | os.PathLike[str] = "",
         array: int | str | None = None,
-        arguments: Iterable[specs.CommandArgument] | None = None,
+        arguments: map_jobs.Arguments | None = None,
+        csv: str | os.PathLike[str] | None = None,
+        literal_braces: bool = False,
         **options: Unpack[JobOptions],
     ) -> JobHandle:
         """Runs a program: once, or once for each index of `array` (1000, or `"0-99%10"`: ten at a time), or once for
-        each of `arguments` (texts, numbers or paths), which replaces `{}` in argv."""
-        return self._start(
-            specs.command_job(argv, cwd=cwd, indices=array, arguments=arguments, options=options), watch=False
-        )
+        each item, which fills the replacement strings of `depalmactl map`, such as `{}` and `{/.}`.
+
+        The items are `arguments` (texts, numbers or paths, or lists of them for `{1}` and `{2}`), all combinations of
+        named lists (`{"lr": [0.1, 0.2]}` for `{lr}`), the rows of the table `csv`, or the files of `each_file`. `csv`
+        and `arguments` together give all combinations. With `literal_braces`, only `{}` is replaced.
+        """
+        own = {"cwd": cwd, "array": array, "arguments": arguments, "csv": csv, "literal_braces": literal_braces}
+        return self._start(map_jobs.command_job(argv, {**options, **own}), watch=False)
 
     def executor(self, max_workers: int | None = None, **options: Unpack[ExecutorOptions]) -> Executor:
         """Returns a `concurrent.futures.Executor` whose calls run on the cluster with these options, at most

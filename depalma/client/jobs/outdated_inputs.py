@@ -45,11 +45,21 @@ def stamps_of(paths: Sequence[str]) -> dict[str, str]:
     stamps = dict.fromkeys(paths, "")
     for path in paths:
         with contextlib.suppress(OSError):
-            top = walker.look_at("", os.path.realpath(path))
-            files = (one for one in (walker.walk(top.path) if top.is_directory else [top]) if not one.is_directory)
-            states = sorted((one.name, one.status.st_size, one.status.st_mtime_ns) for one in files)
-            stamps[path] = hashlib.sha256(ascii(states).encode()).hexdigest()
+            stamps[path] = stamp_of(walker.look_at("", os.path.realpath(path)))
     return stamps
+
+
+def stamp_of(top: walker.Found) -> str:
+    """Returns the stamp of one file or directory. Errors: OSError."""
+    if top.is_directory:
+        states = sorted(
+            (one.name, one.status.st_size, one.status.st_mtime_ns)
+            for one in walker.walk(top.path)
+            if not one.is_directory
+        )
+    else:
+        states = [("", top.status.st_size, top.status.st_mtime_ns)]
+    return hashlib.sha256(ascii(states).encode()).hexdigest()
 
 
 def note_inputs(digest: str, inputs: Mapping[str, str], stamps: Mapping[str, str]) -> None:

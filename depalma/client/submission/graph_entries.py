@@ -12,7 +12,10 @@ from depalma.client.options import JobOptions
 from depalma.model.jobs import OPTIONS
 
 #: The keys whose values name files, and in which variables are expanded.
-_PATHS = ("cwd", "stdin", "stdout", "stderr", "inputs", "outputs", "checkpoint", "project", "python", "image")
+_PATHS = (
+    "cwd", "stdin", "stdout", "stderr", "inputs", "outputs", "checkpoint", "project", "python", "image", "csv",
+    "each_file",
+)  # fmt: skip
 _VARIABLE = re.compile(r"\$(?:\$|([A-Za-z_][A-Za-z0-9_]*)|\{([^{}]*)\})")
 _IN_HOME = re.compile(r"^\$(?:HOME|\{HOME\})(?=/|\Z)")
 
@@ -32,7 +35,8 @@ class _Keywords(JobOptions, total=False):
     in_scratch: bool
     no_project: bool
     array: int | str
-    arguments: list[str | list[str]]
+    arguments: list[str | list[str]] | dict[str, list[str]]
+    csv: str
     literal_braces: bool
     # What a file can say of these, which take more in Python:
     after: str | list[str]  # type: ignore[misc]
@@ -96,7 +100,7 @@ def with_variables(entry: Mapping[str, Any]) -> dict[str, Any]:
     if isinstance(env := entry.get("env"), Mapping):
         found["env"] = {name: _expanded(f"env: {name}", value) for name, value in env.items()}
     for key in ("command", "arguments"):
-        if isinstance(entry.get(key), list):
+        if isinstance(entry.get(key), list | dict):
             found[key] = _in_home(entry[key])
     return found
 
@@ -123,4 +127,6 @@ def _expanded(key: str, value: object) -> object:
 def _in_home(value: object) -> object:
     if isinstance(value, list):
         return [_in_home(one) for one in value]
+    if isinstance(value, dict):
+        return {name: _in_home(one) for name, one in value.items()}
     return _IN_HOME.sub(lambda _: os.path.expanduser("~"), value) if isinstance(value, str) else value

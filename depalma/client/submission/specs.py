@@ -9,7 +9,6 @@ from functools import cache
 from typing import IO, TYPE_CHECKING, Any, Protocol, TypeVar
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from depalma.client import functions, setup_method
 from depalma.client.api_call import ApiCall
@@ -18,11 +17,10 @@ from depalma.client.options import FunctionOptions as FunctionOptions
 from depalma.client.options import JobOptions as JobOptions
 from depalma.client.submission import submit_directory
 from depalma.client.submission.job_fields import bad_option, listed, new_job_fields, path_text
-from depalma.client.submission.job_inputs import split_inputs, split_own_inputs
+from depalma.client.submission.job_inputs import split_inputs
 from depalma.common.files import whole_files
 from depalma.model import JobSpec
 from depalma.model.attempts import hash_seeds
-from depalma.model.jobs import EachFile
 from depalma.model.software.function_names import name_of
 from depalma.model.submission.job_names import default_name
 from depalma.shipping import log_levels
@@ -186,6 +184,7 @@ class PreparedJob(Struct, frozen=True):
     attached: AttachedProject | None = None  #: set by that method
     was_cwd_relative: bool = False  #: as the caller gave it; in the spec it is absolute
     own_files: PackedFiles | None = None  #: what becomes the tree of `spec.each_file`
+    note: str = ""  #: how its items were read, if the user may have meant something else
 
     @property
     def pickles(self) -> list[bytes]:
@@ -204,50 +203,23 @@ def command_job(
     *,
     cwd: str | os.PathLike[str] = "",
     indices: int | str | None = None,
-    arguments: Iterable[CommandArgument] | None = None,
     options: Mapping[str, Any],
     is_line: bool = False,
-    rows: Sequence[Sequence[CommandArgument]] | None = None,
 ) -> PreparedJob:
-    """Returns a command job: one task an index, or one an argument (which replaces `{}`).
+    """Returns a command job with one task, or one for each index; map_jobs.py adds items. Errors: ValueError.
 
-    With `is_line`, the only word of `argv` is a line for a shell. `rows` are all values of each task, if it has
-    more than its argument. Errors: ValueError.
+    With `is_line`, the only word of `argv` is a line for a shell.
     """
-    if indices is not None and arguments is not None:
-        raise bad_option("array", indices, "no array beside arguments, which say themselves how many tasks there are")
     words = tuple(_word("argv", part) for part in listed("argv", argv, "the program and its arguments"))
     if not words:
         raise bad_option("argv", argv, "a list of the program and its arguments")
     options = rereadable(options)
-    values = fields(options, ("arguments", "command"), cwd=cwd, array=indices)
+    values = fields(options, ("arguments", "command", "csv", "literal_braces"), cwd=cwd, array=indices)
     values.setdefault("name", default_name(words))
     if values.get("cwd"):
         values["submit_directory"] = submit_directory.of_cwd(values["cwd"], was_relative=_was_relative(cwd))
     values |= {"line": words[0]} if is_line else {"argv": words}
-    items = None if arguments is None else _for_each_host(_encoded("arguments", arguments), values)
-    if items is not None:
-        values["count"] = len(items)
-    own, shared = split_own_inputs(options.get("inputs")) if items else ([], options.get("inputs"))
-    job = _prepared(JobSpec(kind="command", **values), b"", items, {**options, "cwd": cwd, "inputs": shared})
-    if not own:
-        return job
-    texts = [tuple(_argument_text("arguments", value) for value in row) for row in rows or ()]
-    return _with_own_files(job, own, texts or [(item.decode(),) for item in items or ()])
-
-
-def _with_own_files(job: PreparedJob, entries: list[str], rows: list[tuple[str, ...]]) -> PreparedJob:
-    """Returns a job whose tasks each get the files that these inputs name with their values. Errors: ArchiveError."""
-    from depalma.client.transfers.own_files import pack_own_files, task_paths
-    from depalma.errors import ArchiveError
-
-    if job.spec.each_file is not None:
-        raise bad_option("each_file", job.spec.each_file.pattern, "no arguments beside it")
-    try:
-        spec = replace(job.spec, each_file=EachFile(paths=task_paths(entries, len(rows[0]))))
-        return replace(job, spec=spec, own_files=pack_own_files(entries, rows))
-    except ArchiveError as error:
-        raise ArchiveError(f"inputs: {error}") from error
+    return _prepared(JobSpec(kind="command", **values), b"", None, {**options, "cwd": cwd})
 
 
 def rereadable(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -277,7 +249,7 @@ def packed_items(kind: str, items: Iterable[Any], *more: Iterable[Any]) -> list[
         return _with_their_code(functions.pack_calls(functions.one_call_each(items, *more)))
     if more:
         raise ValueError("a task that is added to a command has one argument, so give one iterable")
-    return _encoded("items", items)
+    return [argument_text("items", one).encode() for one in listed("items", items, "texts, numbers or paths")]
 
 
 def _with_their_code(calls: Sequence[bytes]) -> list[bytes]:
@@ -286,12 +258,7 @@ def _with_their_code(calls: Sequence[bytes]) -> list[bytes]:
     return [functions.with_code(call, code) for call in calls]
 
 
-def _encoded(name: str, given: Iterable[CommandArgument]) -> list[bytes]:
-    """Returns the arguments of a command's tasks as bytes. `name` is the option, for errors."""
-    return [_argument_text(name, one).encode() for one in listed(name, given, "texts, numbers or paths")]
-
-
-def _argument_text(name: str, given: object) -> str:
+def argument_text(name: str, given: object) -> str:
     """Returns the text that replaces `{}` in one task's command. `name` is the option, for errors."""
     if isinstance(given, str | os.PathLike):
         return _word(name, given)

@@ -169,11 +169,11 @@ def _with_payloads(prepared: PreparedJob, together: SentTogether | None) -> ApiC
         from depalma.client.transfers.task_archives import upload_inputs  # loads tarfile
 
         payloads["inputs"] = yield from upload_inputs(prepared.inputs)
-    if prepared.own_files is not None and prepared.spec.each_file is not None:
+    if prepared.own_files is not None:
         from depalma.client.transfers.own_files import upload_own_files
 
-        tree = yield from upload_own_files(prepared.own_files)
-        payloads["each_file"] = msgspec.structs.replace(prepared.spec.each_file, tree=tree)
+        payloads["each_file"] = yield from upload_own_files(prepared.own_files)
+    log_warnings({"warning": prepared.note})
     return msgspec.structs.replace(prepared.spec, **payloads)
 
 

@@ -7,9 +7,9 @@ small ones are packed, and a new version keeps the old packs and adds a layer wi
 
 Files are hashed first, and those parts that the cluster lacks are read again when they are sent. A file may change in
 between, so what is read again is checked against its hash. A cache in `~/.cache/depalma/trees` remembers the hashes of
-packs and the entries of the last version. Data is always read, since a write need not show in any time of its file.
-Only for projects and packages, which are looked at for each submission, the cache also spares the files whose times are
-unchanged, unless these times may yet miss a write.
+packs and the entries of the last version. A data set is always read, since a write need not show in any time of its
+file. For projects, packages and the own files of tasks, which are looked at for each submission, the cache also spares
+the files whose times are unchanged, unless these times may yet miss a write.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ import zlib
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property, partial
+from itertools import islice
 from pathlib import Path
 from typing import IO, Literal, cast
 
@@ -61,6 +62,8 @@ _SETTLED_NS = 2 * 10**9
 #: For so long after the time of a file, writes through a memory map may leave that time as it is.
 _WRITE_BACK_NS = 60 * 10**9
 _CACHED_DIRECTORIES = 50
+#: Besides the own files of the last job, the cache keeps so many of those of earlier ones.
+_OTHER_FILES = 100_000
 _CHUNK = struct.Struct("<32sI")  #: hash and size
 
 #: Package files are stored without modes and times, so that every download of them gives the same tree.
@@ -129,7 +132,7 @@ class TreePacker:
         self._settled_before_ns = time.time_ns() - _SETTLED_NS  #: hashes of files changed later are not reused
         self._cache_file = _cache_directory() / chunk_hash(os.fsencode(f"{purpose} {self._root}")).hex()[:32]
         self._cache = _load(self._cache_file)
-        self._goes_by_times = purpose in ("snapshot", "packages")
+        self._goes_by_times = purpose in ("snapshot", "packages", "own files")
         #: The entries of the last run, from the cache, and those that `add` has added in this one; both by name.
         self._known = {hashed.entry.name: hashed for hashed in self._cache.files if self._goes_by_times}
         self._hashed: dict[str, _Hashed] = {}
@@ -201,7 +204,7 @@ class TreePacker:
 
         Packages are written once, by the tool that downloads them, so for them it is enough that this has ended.
         """
-        if self._purpose == "snapshot" and (self._in_memory is None or found.status.st_dev in self._in_memory):
+        if self._purpose != "packages" and (self._in_memory is None or found.status.st_dev in self._in_memory):
             return True
         is_recent = found.status.st_ctime_ns > self._settled_before_ns - _WRITE_BACK_NS
         return is_recent and may_have_writer(found.path)
@@ -308,7 +311,12 @@ class TreePacker:
 
         manifest = Manifest.of(chunks())
         packs = {name: pack for name, pack in self._cache.packs.items() if name in self._listings}
-        self._cache = _Cache(files, packs, manifest.digest)
+        if self._purpose == "own files":  # The other steps of a graph have other files of the same directory.
+            others = (one for name, one in self._known.items() if one.stamp and name not in self._hashed)
+            packs |= islice(self._cache.packs.items(), _OTHER_FILES // 10)
+            self._cache = _Cache([*files, *islice(others, _OTHER_FILES)], packs)
+        else:
+            self._cache = _Cache(files, packs, manifest.digest)
         if self._purpose != "files of a job":
             _save(self._cache_file, self._cache)  # before the upload, which may be interrupted
         return manifest

@@ -14,7 +14,18 @@ import click
 from msgspec.structs import replace
 
 from depalma.client.routes import hosts, jobs, submissions
+from depalma.client.submission.item_sources import (
+    Items,
+    Texts,
+    combined,
+    finds_local_files,
+    header_note,
+    items_of,
+    local_files,
+    texts_of,
+)
 from depalma.client.submission.job_inputs import split_own_inputs
+from depalma.client.submission.tables import BadItems, Table
 from depalma.ctl import failures
 from depalma.ctl.command import PASS_THROUGH, CliCommand, command
 from depalma.ctl.commands.submission.submit import announce
@@ -26,16 +37,13 @@ from depalma.ctl.map.inputs import (
     SEPARATORS,
     csv_table,
     found_files,
-    headings_of,
     own_files_of,
     parse_colsep,
-    rows_of,
     separator,
     sources_of,
     table_of,
     take_own_inputs,
 )
-from depalma.ctl.map.tables import Table, check_header, listed
 from depalma.ctl.map.tag_option import with_tag_told
 from depalma.ctl.option_values import Parsed
 from depalma.ctl.render.job_ending import exit_code
@@ -47,16 +55,12 @@ from depalma.ctl.spec.dry_run import show_trial
 from depalma.ctl.spec.flags import OPTION_GROUPS, main_spec_options, spec_options
 from depalma.ctl.spec.job_options import payload_of
 from depalma.ctl.spec.post_job import post_job
-from depalma.model.jobs import Columns
-from depalma.model.submission.map_rows import Row, argument_of
+from depalma.model.submission.map_rows import Row
 from depalma.model.submission.map_template import (
     REPLACEMENT,
     Template,
     TemplateError,
     filled,
-    refuse_own_arguments,
-    texts_in_braces,
-    unknown_names,
     with_positions,
 )
 from depalma.model.submission.shell_lines import SHELL_CHARACTERS, is_argument
@@ -71,28 +75,30 @@ _OPTION_GROUPS = {
     "Common options": OPTION_GROUPS["Common options"],
     "Arguments": (
         "--csv", "--arg-file", "--null", "--colsep", "--header", "--link", "--no-run-if-empty", "--literal-braces",
-        "--open", "--each-file",
+        "--open", "--each-file", "--by",
     ),
     "Following the job": (
         "--print", "--keep-order", "--tag-lines", "--tagstring", "--ungroup", "--line-buffer", "--eta", "--joblog",
         "--resume", "--resume-failed", "--halt",
     ),
-    **{title: [flag for flag in flags if flag != "--each-file"] for title, flags in OPTION_GROUPS.items()},
+    **{title: [flag for flag in flags if flag not in ("--each-file", "--by")] for title, flags in OPTION_GROUPS.items()},
 }  # fmt: skip
 _SHELL_OPERATOR = re.compile(r"\|\|?|&&|2?>>?|<|2>&1|>.*\{.*\}.*|\S*\};")
 
 
 class _Tasks(NamedTuple):
-    """What is to run. Task `n` of the job is the row with `numbers[n]`, counted from 1."""
+    """What is to run. Task `n` of the job is the item with `numbers[n]`, counted from 1."""
 
-    template: Template
-    columns: Columns
-    rows: list[Row]
+    items: Items
     numbers: Sequence[int]
 
     def of(self, index: int) -> tuple[Row, int]:
         """Returns the row of arguments of the task with this index, and the row's number."""
-        return self.rows[self.numbers[index] - 1], self.numbers[index]
+        return self.items.rows[self.numbers[index] - 1], self.numbers[index]
+
+    def arguments(self) -> list[str]:
+        """Returns the argument of each task to submit."""
+        return self.items.arguments(self.numbers)
 
 
 class _Map(CliCommand):
@@ -183,7 +189,7 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
     """Run a command once for each argument, as one job.
 
     The arguments follow `:::`, or are the lines of the files after `::::`, or the lines of stdin.
-    With `--csv`, they are the rows of a table, and with `--each-file`, files in the cluster.
+    With `--csv`, they are the rows of a table, and with `--each-file`, files here or in the cluster.
     `--input {}` sends each task the local file that its argument names.
 
     `{}` stands for the argument. Without it, the argument goes at the end. `{.}` is the argument without its extension,
@@ -198,40 +204,28 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
     follows = bool(options["prints"] or options["log"] or options["halt"])
     waits = session.passes_job_code = options["wait"] or options["eta"] or follows
     _check_options(session, options, follows=follows)
-    own_inputs = take_own_inputs(ctx)
+    take_own_inputs(ctx)
+    finds_later = bool(ctx.params["each_file"])
     given = _command(ctx, words)
-    if options["each_file"]:
-        _check_no_arguments(options, has_arguments=bool(own_inputs) or len(words) > len(given.words))
-        headings: Row = ()
-        rows: list[Row] = [("",)]  # This row only lets the command be checked.
-    else:
-        headings, rows = _rows(given.words, words[len(given.words) :], options)
-    if not rows:
+    try:
+        given, texts, tasks = _tasks(ctx, given, words[len(given.words) :], options)
+    except (BadItems, TemplateError) as error:
+        raise click.UsageError(str(error)) from error
+    if not tasks.items.rows:
         session.narrate("there is no argument, so nothing was submitted")
         return
-    words = tuple(given.words)
-    if headings and not options["literal_braces"]:
-        _refuse_replacements_in_paths(options, headings)
-        words = tuple(with_positions(word, headings) for word in words)
-        if not follows_dashes(ctx):
-            _refuse_shell_words(words)
-    options["tagstring"] = with_positions(options["tagstring"] or "", headings)
-    given = given._replace(is_shell_line=not given.script and _is_shell_line(words))
-    tasks = _tasks(given, headings, rows, options)
     upload = bool(tasks.numbers) and (options["reuse"] or not options["dry_run"])  # The leader compares the files.
-    fields = given.fields() | {"columns": tasks.columns}
-    if own_inputs:
-        entries = [with_positions(entry, headings) for entry in own_inputs]
-        to_run = [rows[number - 1] for number in tasks.numbers]
-        fields["each_file"] = own_files_of(session, entries, to_run, tasks.columns.count, upload=upload)
+    fields = given.fields() | {"columns": tasks.items.columns, "by": tasks.items.by}
+    if texts.own_inputs:
+        fields["each_file"] = own_files_of(session, texts.own_inputs, tasks.items, tasks.numbers, upload=upload)
     spec = job_spec(ctx, given, fields=fields, upload=upload)
-    if options["each_file"]:
-        tasks = tasks._replace(rows=[], numbers=())
-    if not (tasks.numbers or options["each_file"]):
+    if finds_later:
+        tasks = tasks._replace(numbers=())
+    if not (tasks.numbers or finds_later):
         session.narrate(f"nothing is left to run by {options['log']}")
     elif options["dry_run"] and options["reuse"]:
         if tasks.numbers:
-            spec |= {"arguments": payload_of(session, _arguments(tasks)), "count": len(tasks.numbers)}
+            spec |= {"arguments": payload_of(session, tasks.arguments()), "count": len(tasks.numbers)}
         show_trial(session, session.run(submissions.trial(spec)))
     elif options["dry_run"]:
         _print_commands(session, tasks)
@@ -240,8 +234,8 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
             log = _open_log(stack, session, spec, options) if options["log"] else None
             sys.exit(_follow(session, spec, tasks, options, log))
     else:
-        job = _submit(session, spec, _arguments(tasks), is_open=options["is_open"])
-        announce(session, job, None if options["each_file"] else len(tasks.numbers), waits=waits)
+        job = _submit(session, spec, tasks.arguments(), is_open=options["is_open"])
+        announce(session, job, None if finds_later else len(tasks.numbers), waits=waits)
         if waits:
             wait_and_exit(session, [job], eta=options["eta"])
 
@@ -255,7 +249,7 @@ def _check_options(session: CliSession, options: Options, *, follows: bool) -> N
     for wrong, message in (
         (resumes and options["log"] in (None, "-"), "--resume and --resume-failed need --joblog FILE"),
         (follows and options["is_open"], "--open cannot go with --joblog, --halt or printed output"),
-        (options["halt"] and split_own_inputs(options["inputs"])[0], "--halt cannot go with --input {}"),
+        (options["halt"] and texts_of((), options).own_inputs, "--halt cannot go with --input {} or --each-file"),
         (options["header"] and options["is_open"], "--open cannot go with --header"),
         (options["csv"] and options["is_open"], "--open cannot go with --csv"),
         (options["csv"] and options["colsep"], "--csv finds commas, semicolons and tabs itself; leave out --colsep"),
@@ -270,31 +264,20 @@ def _check_options(session: CliSession, options: Options, *, follows: bool) -> N
     ):
         if wrong:
             raise click.UsageError(message)
-    if not options["literal_braces"]:
-        _refuse_replacements_in_paths(options)
 
 
 def _check_no_arguments(options: Options, *, has_arguments: bool) -> None:
     """Refuses beside `--each-file` other arguments, and the options that need them at once. Errors: UsageError."""
-    if has_arguments or any(options[name] for name in ("csv", "files", "colsep", "header", "null", "link")):
+    is_local = finds_local_files(options["each_file"])
+    has_inputs = not is_local and split_own_inputs(options["inputs"])[0]
+    if has_arguments or has_inputs or any(options[one] for one in ("csv", "files", "colsep", "header", "null", "link")):
         raise click.UsageError("with --each-file the files are the arguments, so give no others, and no --input {}")
     prints_commands = options["dry_run"] and not options["reuse"]
-    if prints_commands or any(options[name] for name in ("log", "halt", "is_open")):
+    if not is_local and (prints_commands or any(options[name] for name in ("log", "halt", "is_open"))):
         raise click.UsageError(
             "--each-file finds its files later, so it cannot go with --joblog, --halt, --open, "
             "or --dry-run without --reuse"
         )
-
-
-def _refuse_replacements_in_paths(options: Options, headings: Row = ()) -> None:
-    """Refuses a replacement string such as `{}` in an option with a path, where it would be taken literally.
-
-    `headings` are the column names of `--header`, which are replacement strings too.
-    """
-    for name in ("cwd", "stdout", "stderr", "outputs"):
-        for braced in re.findall(r"\$?\{[^{}]*\}", str(options[name])):
-            if REPLACEMENT.search(with_positions(braced, headings)):
-                raise click.UsageError(f"--{name.removesuffix('s')}: {braced} is replaced in the command only")
 
 
 def _command(ctx: click.Context, words: Sequence[str]) -> Command:
@@ -317,29 +300,35 @@ def _is_shell_line(words: Sequence[str]) -> bool:
     return len(words) == 1 and bool(SHELL_CHARACTERS.search(words[0])) and not is_word
 
 
-def _tasks(given: Command, headings: Row, rows: list[Row], options: Options) -> _Tasks:
-    """Returns the command's template and the rows to run, without those that a resumed joblog lists as done."""
-    names = tuple(heading.encode(errors="replace").decode() for heading in headings)  # A spec holds only UTF-8.
-    check_header(names)
-    columns = Columns(count=max(map(len, rows)), names=names, literal_braces=options["literal_braces"])
-    try:
-        template = Template(given.words, columns, is_line=given.is_shell_line)
-        if given.is_shell_line:
-            refuse_own_arguments(given.words[0])
-        if options["tagstring"]:
-            Template([options["tagstring"]], Columns(count=columns.count))  # only to check its replacement strings
-    except TemplateError as error:
-        raise click.UsageError(str(error)) from error
-    columns = replace(columns, in_rows=columns.count > 1 or template.is_numbered)
-    if options["each_file"]:  # A task's index tells its number.
-        columns = replace(columns, in_rows=False)
-    if options["is_open"] and columns.in_rows:
+def _tasks(ctx: click.Context, given: Command, words: Sequence[str], options: Options) -> tuple[Command, Texts, _Tasks]:
+    """Reads the arguments in `words` or elsewhere, and leaves out those that a resumed joblog lists as done.
+
+    Errors: click.UsageError, BadItems, TemplateError.
+    """
+    texts = texts_of(given.words, options)
+    if options["each_file"]:
+        _check_no_arguments(options, has_arguments=bool(words))
+    if ctx.params["each_file"]:  # The leader finds the files. This row only lets the command be checked.
+        table, texts = Table([("",)]), texts._replace(by="")
+    else:
+        table = local_files(options["each_file"]) if options["each_file"] else _table(ctx.obj, texts, words, options)
+    typed = [with_positions(word, () if texts.literal_braces else table.names) for word in given.words]
+    if not follows_dashes(ctx):
+        _refuse_shell_words(typed)
+    given = given._replace(is_shell_line=not given.script and _is_shell_line(typed))
+    texts = texts._replace(is_line=given.is_shell_line)
+    items = items_of(table, texts, may_have_names=not (options["is_open"] or options["halt"]))
+    if options["tagstring"]:  # only to check its replacement strings
+        Template([options["tagstring"]], replace(items.columns, literal_braces=False))
+    if ctx.params["each_file"]:  # A task's index tells its number.
+        items = items._replace(columns=replace(items.columns, in_rows=False))
+    if options["is_open"] and items.columns.in_rows:
         raise click.UsageError("with --open a task has one argument, and no {#}")
-    numbers: Sequence[int] = range(1, len(rows) + 1)
+    numbers: Sequence[int] = range(1, len(items.rows) + 1)
     if options["resume"] or options["resume_failed"]:
-        commands = (template.shown(row, number) for number, row in enumerate(rows, 1))
+        commands = (items.template.shown(row, number) for number, row in enumerate(items.rows, 1))
         numbers = joblog.left_to_run(options["log"].removeprefix("+"), commands, failed_too=options["resume_failed"])
-    return _Tasks(template, columns, rows, numbers)
+    return given, texts, _Tasks(items, numbers)
 
 
 def _refuse_shell_words(words: Sequence[str]) -> None:
@@ -356,18 +345,15 @@ def _refuse_shell_words(words: Sequence[str]) -> None:
         )
 
 
-def _rows(command_words: Sequence[str], words: Sequence[str], options: Options) -> tuple[Row, list[Row]]:
-    """Returns the names that headers give to the columns, and the arguments of each task. Errors: click.UsageError."""
+def _table(session: CliSession, texts: Texts, words: Sequence[str], options: Options) -> Table:
+    """Returns the rows of all lists and of the sheet together. Errors: click.UsageError, BadItems."""
     words = [*(word for name in options["files"] for word in ("::::", name)), *words]
     reads_stdin = options["csv"] == "-" or not (words or options["csv"]) or ("::::" in words and "-" in words)
     if options["stdin"] == "-" and reads_stdin:
         raise click.UsageError("stdin has the arguments here, so --stdin - is of no use: give them after ':::'")
     sources = sources_of(words, null=options["null"]) if words or not options["csv"] else []
-    text = "" if options["literal_braces"] else " ".join([*command_words, options["tagstring"] or ""])
-    if options["ports"]:
-        text = text.replace("{port}", "")
     has_header = bool(options["header"])
-    by_position = any(match["position"] for match in REPLACEMENT.finditer(text))
+    by_position = any(match["position"] for match in REPLACEMENT.finditer(texts.with_names()))
     is_one_list = sum(word in SEPARATORS for word in words) == 1
     if len(sources) > 1 and is_one_list and not (options["link"] or has_header or by_position):
         raise click.UsageError(
@@ -376,36 +362,19 @@ def _rows(command_words: Sequence[str], words: Sequence[str], options: Options) 
         )
     tables = [table_of(source, options["colsep"], has_header=has_header) for source in sources]
     if options["csv"]:
-        tables.insert(0, csv_table(options["csv"], {*texts_in_braces(text)} - {*headings_of(tables)}))
-    headings = headings_of(tables)
-    if headings and (unknown := unknown_names(text, headings)):
-        raise _no_such_column(unknown[0], tables)
-    rows = rows_of(tables, link=options["link"], skip_empty=options["skip_empty"])
-    if len(tables) == len(sources) == 1 and sources[0].file and not options["null"] and ("",) in rows:
+        tables.insert(0, csv_table(options["csv"], texts, tables))
+    table = combined(tables, texts, link=options["link"], skip_empty=options["skip_empty"])
+    if len(tables) == len(sources) == 1 and sources[0].file and not options["null"] and ("",) in table.rows:
         line = [value.strip() for value in sources[0].values].index("") + 1
         raise click.UsageError(f"{sources[0].file}, line {line} is empty; -r skips empty lines")
-    return headings, rows
-
-
-def _no_such_column(name: str, tables: Sequence[Table]) -> click.UsageError:
-    """Returns the error for a `{name}` that no header has."""
-    found = "; ".join(f"{table.header_at} has {listed(table.names)}" for table in tables if table.names)
-    is_uncut = any(name in re.split(r'\s*[,;"]\s*', heading) for table in tables for heading in table.names)
-    advice = f'If the braces are meant for the program, write {{ {name}}} or {{""{name}}}'
-    return click.UsageError(
-        f"{{{name}}}: no column has this name: {found}. " + ("Read the table with --csv FILE" if is_uncut else advice)
-    )
-
-
-def _arguments(tasks: _Tasks) -> list[str]:
-    """Returns the argument of each task to submit: its only value, or its row of values."""
-    is_numbered = tasks.template.is_numbered
-    return [argument_of(tasks.columns, tasks.rows[one - 1], one if is_numbered else None) for one in tasks.numbers]
+    if options["csv"] and (note := header_note(tables[0], texts)):
+        session.narrate(note)
+    return table
 
 
 def _print_commands(session: CliSession, tasks: _Tasks) -> None:
     """Prints the command line that each task would run, for `--dry-run`."""
-    lines = ((number, tasks.template.shown(tasks.rows[number - 1], number)) for number in tasks.numbers)
+    lines = ((number, tasks.items.template.shown(tasks.items.rows[number - 1], number)) for number in tasks.numbers)
     if session.structured:
         show_rows(session, [{"number": number, "command": line} for number, line in lines], (), key="command")
     else:
@@ -451,17 +420,17 @@ def _follow(session: CliSession, spec: Options, tasks: _Tasks, options: Options,
         """Appends an ended task's line to the joblog, and flushes it for a `--resume` after a crash."""
         assert log is not None
         row, number = tasks.of(task["index"])
-        log.write(joblog.line(number, task, tasks.template.shown(row, number), printed_bytes))
+        log.write(joblog.line(number, task, tasks.items.template.shown(row, number), printed_bytes))
         log.flush()
 
-    arguments = _arguments(tasks)
+    arguments = tasks.arguments()
     # With --halt, only as many tasks are submitted as can run at once. The follower adds the others one by one.
     first = arguments[: _at_once(session, options)] if options["halt"] else arguments
     job = _submit(session, spec, first, is_open=len(first) < len(arguments))
     with attending(session, job, needs_us=bool(log or options["halt"])):
-        if options["each_file"]:
+        if not arguments:  # of --each-file, which the leader finds
             first = arguments = found_files(session, job)
-            tasks = tasks._replace(rows=[(path,) for path in arguments], numbers=range(1, len(arguments) + 1))
+            tasks = _Tasks(tasks.items._replace(rows=[(path,) for path in arguments]), range(1, len(arguments) + 1))
         printer = _printer(session, tasks, options) if options["prints"] else None
         owns_stdout = not printer and options["log"] != "-"
         if owns_stdout:
@@ -499,7 +468,7 @@ def _printer(session: CliSession, tasks: _Tasks, options: Options) -> Printer:
     tag = "" if options["ungroup"] else (options["tagstring"] or "{}" * options["tag_lines"]).replace("\\t", "\t")
     return Printer(
         session,
-        lambda index: filled(tag, *tasks.of(index)) + "\t" if tag else "",
+        lambda index: filled(tag, *tasks.of(index), tasks.items.columns.names) + "\t" if tag else "",
         live=options["ungroup"] or (options["line_buffer"] and not options["keep_order"]),
         whole_lines=options["line_buffer"],
     )

@@ -1,33 +1,28 @@
-"""The arguments of `map` and `add`: input sources, the rows that they combine to, and a file for each task."""
+"""The arguments of `map` and `add`: the words and files that give them, and a file for each task."""
 
 from __future__ import annotations
 
 import re
 import sys
-from collections import Counter
-from collections.abc import Collection, Sequence
-from itertools import chain, cycle, islice, product
-from math import prod
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import click
 
 from depalma.client.routes import jobs
+from depalma.client.submission.item_sources import NOTHING, Items, Texts, finds_local_files, sheet_of
 from depalma.client.submission.job_inputs import split_own_inputs
+from depalma.client.submission.tables import Table, cut
 from depalma.common.files import whole_files
 from depalma.ctl import ids
-from depalma.ctl.map.tables import Table, cut, from_csv
 from depalma.ctl.option_values import MAX_TASKS
 from depalma.ctl.session import CliSession
 from depalma.errors import ArchiveError
 from depalma.model.jobs import EachFile
-from depalma.model.submission.map_rows import Row
 from depalma.model.text import saved_text
 
 #: What stands before arguments, and before names of files of arguments; with `+`, linked to the source before.
 SEPARATORS = (":::", "::::", ":::+", "::::+")
-
-_NOTHING = "nothing to map over: no argument came, so nothing was submitted"
 
 _POLL_S = 10.0
 
@@ -68,53 +63,20 @@ def arguments_of(ctx: click.Context, words: Sequence[str], *, null: bool = False
         raise click.UsageError("tasks of an open job have one argument each: give one ::: or ::::", ctx)
     arguments = [value for source in sources_of(words, null=null) for value in source.values]
     if not arguments:
-        raise click.UsageError(_NOTHING, ctx)
+        raise click.UsageError(NOTHING, ctx)
     return arguments
 
 
 def table_of(source: Source, colsep: re.Pattern[str] | None, *, has_header: bool) -> Table:
-    """Returns a source as a table, which has one column unless an option cuts it. Errors: click.UsageError."""
+    """Returns a source as a table, which has one column unless an option cuts it. Errors: BadItems."""
     if colsep is None and not has_header:
         return Table([(value,) for value in source.values], linked=source.linked)
     return cut(source.values, source.file, colsep, has_header=has_header)._replace(linked=source.linked)
 
 
-def csv_table(name: str, wanted: Collection[str]) -> Table:
-    """Returns the table in a file, or in stdin for `-`, for a command with these names. Errors: click.UsageError."""
-    try:
-        return from_csv(saved_text.decode(_bytes_of(name, b"\n"), _shown(name)), _shown(name), wanted)
-    except saved_text.BadText as error:
-        raise click.UsageError(f"{error} (spreadsheets call that CSV UTF-8)") from error
-
-
-def headings_of(tables: Sequence[Table]) -> Row:
-    """Returns the names of the columns of all tables; none without a header. Errors: click.UsageError."""
-    headings = tuple(name for table in tables for name in table.names)
-    if twice := [name for name, times in Counter(headings).items() if name and times > 1]:
-        places = dict.fromkeys(table.header_at for table in tables if twice[0] in table.names)
-        raise click.UsageError(f"{' and '.join(places)}: two columns have the name {twice[0]!r}")
-    return headings
-
-
-def rows_of(tables: Sequence[Table], *, link: bool = False, skip_empty: bool = False) -> list[Row]:
-    """Returns all combinations of the tables' rows; with `link`, their n-th rows together. Errors: click.UsageError."""
-    if not all(table.rows for table in tables):
-        if skip_empty:
-            return []
-        raise click.UsageError(_NOTHING)
-    if link:
-        longest = max(len(table.rows) for table in tables)
-        tables = [Table(list(islice(cycle(table.rows), longest)), linked=True) for table in tables]
-    groups: list[list[Row]] = []
-    for table in tables:
-        if table.linked and groups:
-            groups[-1] = [left + right for left, right in zip(groups[-1], table.rows, strict=False)]
-        else:
-            groups.append(table.rows)
-    if (total := prod(map(len, groups))) > MAX_TASKS:
-        raise click.UsageError(f"the arguments make {total:,} tasks; allowed: {MAX_TASKS:,}")
-    rows = groups[0] if len(groups) == 1 else [tuple(chain(*parts)) for parts in product(*groups)]
-    return [row for row in rows if "".join(row).strip()] if skip_empty else rows
+def csv_table(name: str, texts: Texts, lists: Sequence[Table]) -> Table:
+    """Returns the table in a file, or in stdin for `-`. Errors: click.UsageError, BadItems."""
+    return sheet_of(_bytes_of(name, b"\n"), _shown(name), texts, lists)
 
 
 def parse_colsep(text: str) -> re.Pattern[str]:
@@ -161,8 +123,8 @@ def _shown(name: str) -> str:
     return "stdin" if name == "-" else name
 
 
-def take_own_inputs(ctx: click.Context) -> list[str]:
-    """Takes the inputs that differ by task out of the options, and returns them. Errors: click.UsageError."""
+def take_own_inputs(ctx: click.Context) -> None:
+    """Takes the inputs that differ by task, and a pattern of local files, out of the options that make the spec."""
     own, shared = split_own_inputs(ctx.params["inputs"])
     if own:
         ctx.params["inputs"] = tuple(shared)
@@ -170,21 +132,22 @@ def take_own_inputs(ctx: click.Context) -> list[str]:
         if ctx.params["cwd"]:
             raise click.UsageError("a task gets its own file in a scratch directory, so leave out --cwd")
         ctx.params["in_scratch"] = True  # So a ./script is sent.
-    return own
+    if finds_local_files(pattern := ctx.params["each_file"]):
+        # The shell has made several words of a pattern, and the second file would be run as the command.
+        if not re.search(r"[*?[]", pattern):
+            raise click.UsageError(f"--each-file takes a pattern in quotes, such as 'raw/*.fq', and not {pattern}")
+        ctx.params["each_file"] = None
 
 
 def own_files_of(
-    session: CliSession, entries: Sequence[str], rows: Sequence[Row], columns: int, *, upload: bool
+    session: CliSession, entries: Sequence[str], items: Items, numbers: Sequence[int], *, upload: bool
 ) -> EachFile:
-    """Returns what gives the tasks with these rows their local files. Errors: click.BadParameter."""
-    from depalma.client.transfers.own_files import pack_own_files, task_paths, upload_own_files
+    """Returns what gives the items with these numbers their local files. Errors: click.BadParameter."""
+    from depalma.client.transfers.own_files import pack_own_files, upload_own_files
 
     try:
-        paths, files = task_paths(entries, columns), pack_own_files(entries, rows)
-        if not upload:
-            return EachFile(paths=paths)
-        progress = False if session.quiet else None
-        return EachFile(paths=paths, tree=session.upload(lambda: session.run(upload_own_files(files, progress))))
+        files, progress = pack_own_files(entries, items, numbers), False if session.quiet else None
+        return session.upload(lambda: session.run(upload_own_files(files, progress))) if upload else files.each_file
     except ArchiveError as error:
         raise click.BadParameter(str(error), param_hint="'--input'") from error
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import posixpath
+from itertools import zip_longest
 
-from depalma.model.jobs import Columns, Dependency, JobSpec
-from depalma.model.submission.map_rows import row_in
-from depalma.model.submission.map_template import filled
+from depalma.model.jobs import Columns, Dependency, EachFile, JobSpec
+from depalma.model.submission.map_rows import Row, row_in
+from depalma.model.submission.map_template import REPLACEMENT, filled, with_positions
 
 #: The leader and each host keep the index of a tree in memory while they use it.
 MAX_FILES = 100_000
@@ -27,9 +28,20 @@ def own_paths(spec: JobSpec, argument: bytes) -> list[str]:
 
     A path may be a directory. The task finds each at that same path, from the directory in which it starts.
     """
-    columns, paths = spec.columns or Columns(), spec.each_file.paths if spec.each_file else ()
+    columns, own = spec.columns or Columns(), spec.each_file or EachFile(paths=())
     row, _ = row_in(columns, argument.decode(errors="surrogateescape"))
-    return [posixpath.normpath(filled(path, row, 0, columns.names)) for path in paths]
+    sent = (
+        path for path, local in zip_longest(own.paths, own.local_paths) if not lacks_cell(local, row, columns.names)
+    )
+    return [posixpath.normpath(filled(path, row, 0, columns.names)) for path in sent if path is not None]
+
+
+def lacks_cell(local_path: str | None, row: Row, headings: Row) -> bool:
+    """Returns whether the path of an own input has an empty cell in this row, for which no file is sent."""
+    if not local_path or "" not in row:
+        return False
+    places = REPLACEMENT.finditer(with_positions(local_path, headings))
+    return any(not filled(f"{{{place['position'] or ''}}}", row, 0) for place in places)
 
 
 def files_name(spec: JobSpec, argument: bytes) -> str:

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from depalma.client.submission.tables import from_csv
 from depalma.ctl.main import cli
-from depalma.ctl.map.tables import from_csv
 from tests.support.seeds import SEED
 from tests.unit.test_saved_files import WAYS
 

@@ -10,8 +10,6 @@ from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple
 
-import click
-
 from depalma.model.submission.map_rows import MAX_HEADINGS, MAX_HEADINGS_CHARACTERS, MAX_NAME_CHARACTERS, Row
 from depalma.model.submission.map_template import COLUMN_NAME
 from depalma.model.text.amounts import counted
@@ -20,6 +18,10 @@ _SEPARATORS = {",": "commas", ";": "semicolons", "\t": "tabs"}
 #: The header is sought among so many rows that are not empty.
 _TOP_ROWS = 20
 _STATED_SEPARATOR = re.compile(r'"?sep=(.)"?')
+
+
+class BadItems(ValueError):
+    """Arguments that cannot be read, or that cannot be the items of a job."""
 
 
 class Table(NamedTuple):
@@ -45,24 +47,22 @@ def listed(cells: Sequence[str]) -> str:
 
 
 def check_header(names: Row) -> None:
-    """Refuses a header that the masters would refuse in their own terms. Errors: click.UsageError."""
+    """Refuses a header that the masters would refuse in their own terms. Errors: BadItems."""
     if len(names) > MAX_HEADINGS:
-        raise click.UsageError(f"the header has {len(names):,} columns; at most {MAX_HEADINGS:,} are allowed")
+        raise BadItems(f"the header has {len(names):,} columns; at most {MAX_HEADINGS:,} are allowed")
     for place, name in enumerate(names, 1):
         if len(name) > MAX_NAME_CHARACTERS:
-            raise click.UsageError(
+            raise BadItems(
                 f"the name of column {place} has {len(name):,} characters; at most {MAX_NAME_CHARACTERS:,} are allowed"
             )
     if (characters := sum(len(name) + 1 for name in names)) > MAX_HEADINGS_CHARACTERS:
-        raise click.UsageError(
-            f"the header has {characters:,} characters; at most {MAX_HEADINGS_CHARACTERS:,} are allowed"
-        )
+        raise BadItems(f"the header has {characters:,} characters; at most {MAX_HEADINGS_CHARACTERS:,} are allowed")
 
 
 def cut(values: Sequence[str], file: str, colsep: re.Pattern[str] | None, *, has_header: bool) -> Table:
     """Cuts the lines of a file, or words, as GNU parallel does: at `colsep` into trimmed cells, or else at tabs.
 
-    Rows of several columns are left out if they are empty. Errors: click.UsageError for a quoted cell or an uneven row.
+    Rows of several columns are left out if they are empty. Errors: BadItems for a quoted cell or an uneven row.
     """
     place = f"{file}, line" if file else "argument"
     split = colsep.split if colsep else lambda value: value.split("\t")
@@ -75,7 +75,7 @@ def cut(values: Sequence[str], file: str, colsep: re.Pattern[str] | None, *, has
         lines = [line for line in lines if "".join(line.cells).strip()]
     for line in lines:
         if (colsep or len(line.cells) > 1) and any(cell.startswith('"') for cell in line.cells):
-            raise click.UsageError(
+            raise BadItems(
                 f"{place} {line.number} has a cell in quotes, and would be cut into {listed(line.cells)}; "
                 "read such a table with --csv FILE"
             )
@@ -86,7 +86,7 @@ def cut(values: Sequence[str], file: str, colsep: re.Pattern[str] | None, *, has
 
 
 def from_csv(text: str, file: str, wanted: Collection[str]) -> Table:
-    """Reads a table with a header, without its title and its empty rows. Errors: click.UsageError.
+    """Reads a table with a header, without its title and its empty rows. Errors: BadItems.
 
     `wanted` are the names in the command's braces. They tell the header from a title, and which separator is meant.
     If the table has none of them, only its likeliest header is returned, for the caller's message.
@@ -109,7 +109,7 @@ def from_csv(text: str, file: str, wanted: Collection[str]) -> Table:
     for separator, header in sorted((several or headers).items(), key=lambda entry: -len(entry[1].cells)):
         try:
             tables[separator] = _table(lines, separator, place, header, is_named=bool({*header.cells} & {*wanted}))
-        except click.UsageError as error:
+        except BadItems as error:
             errors.append(error)
     first = next(iter(tables.values()), None)
     # One column that the command does not name may as well be a title above rows that have not been cut.
@@ -117,14 +117,14 @@ def from_csv(text: str, file: str, wanted: Collection[str]) -> Table:
         raise errors[0]
     if any(table != first for table in tables.values()):
         ways = " or at ".join(_SEPARATORS[one] for one in tables)
-        raise click.UsageError(f"{file} can be cut at {ways}; say which in a first line, such as sep=;")
+        raise BadItems(f"{file} can be cut at {ways}; say which in a first line, such as sep=;")
     return first
 
 
 def _top(lines: Sequence[str], separator: str, place: str) -> list[_Line]:
     """Returns the rows among which the header is sought. They end early if the quotes do not fit the separator."""
     top: list[_Line] = []
-    with suppress(click.UsageError):
+    with suppress(BadItems):
         top.extend(islice(_lines(lines, separator, place), _TOP_ROWS))
     return top
 
@@ -144,7 +144,7 @@ def _filled(line: _Line) -> int:
 
 
 def _table(lines: Sequence[str], separator: str, place: str, header: _Line, *, is_named: bool) -> Table:
-    """Returns the rows below a header, without empty columns at the right. Errors: click.UsageError."""
+    """Returns the rows below a header, without empty columns at the right. Errors: BadItems."""
     names = header.cells
     named = max(at for at, name in enumerate(names, 1) if name)
     width, rows = named, []
@@ -154,13 +154,13 @@ def _table(lines: Sequence[str], separator: str, place: str, header: _Line, *, i
         if not named <= len(line.cells) <= len(names):
             raise _uneven(place, line, header)
         if named > 1 and line.cells == names:
-            raise click.UsageError(f"{place} {line.number} repeats the header; delete it")
+            raise BadItems(f"{place} {line.number} repeats the header; delete it")
         while any(line.cells[width:]):
             width += 1
         rows.append(line.cells)
     # If the command names no column, nothing confirms the header. Taking the wrong row would lose or add a task.
     if not is_named and (named < width or any(re.fullmatch(r"[-+]?[0-9][0-9.,e-]*", name) for name in names)):
-        raise click.UsageError(
+        raise BadItems(
             f"{place} {header.number} has {listed(names[:width])}, which may be a title or data; "
             "give the table a header, and write its names in the command, as in {name}"
         )
@@ -168,7 +168,7 @@ def _table(lines: Sequence[str], separator: str, place: str, header: _Line, *, i
 
 
 def _lines(lines: Sequence[str], separator: str, place: str) -> Iterator[_Line]:
-    """Yields the rows that are not empty. Only a cell in quotes keeps blanks at its ends. Errors: click.UsageError."""
+    """Yields the rows that are not empty. Only a cell in quotes keeps blanks at its ends. Errors: BadItems."""
     reader, start = csv.reader(lines, delimiter=separator, skipinitialspace=True, strict=True), 0
     try:
         for cells in reader:
@@ -183,18 +183,18 @@ def _lines(lines: Sequence[str], separator: str, place: str) -> Iterator[_Line]:
             start = reader.line_num
     except csv.Error as error:
         if "field limit" in str(error):
-            raise click.UsageError(
+            raise BadItems(
                 f"{place} {start + 1} has a cell of more than {csv.field_size_limit():,} characters, which is the "
                 "limit; put such a value into a file, and the file's name into the table"
             ) from error
-        raise click.UsageError(
+        raise BadItems(
             f"{place} {start + 1} cannot be read ({error}); a cell that begins with a quote ends with one, "
             "and quotes within it are doubled"
         ) from error
 
 
-def _uneven(place: str, line: _Line, first: _Line) -> click.UsageError:
-    return click.UsageError(
+def _uneven(place: str, line: _Line, first: _Line) -> BadItems:
+    return BadItems(
         f"{place} {line.number} has {counted(len(line.cells), 'column')} ({listed(line.cells)}), "
         f"but {place.rpartition(' ')[2]} {first.number} has {len(first.cells)} ({listed(first.cells)})"
     )
