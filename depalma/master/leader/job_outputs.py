@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import hashlib
 import posixpath
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import accumulate
 from typing import NamedTuple
 
 from msgspec import Struct, msgpack
@@ -197,7 +198,7 @@ def _below(directory: str, path: str) -> str:
 
 def template_outputs(jobs: Mapping[int, Job], job: Job) -> tuple[JobOutput, ...]:
     """Returns `job_outputs_for` all tasks as a template has them. They never change, so a host gets them once."""
-    wanted = _wanted(job, None)
+    wanted = list(_wanted(jobs, job, None))
     if not _are_few(jobs, wanted) or any(has_names(jobs[one.job].spec) for one in wanted if one.job in jobs):
         return (JobOutput(job.id, is_asked_for=True),)
     return at_once(_outputs_for(jobs, job.spec, wanted, {}))
@@ -205,7 +206,7 @@ def template_outputs(jobs: Mapping[int, Job], job: Job) -> tuple[JobOutput, ...]
 
 async def attempt_outputs(blobs: BlobService, jobs: Mapping[int, Job], job: Job, task: int) -> tuple[JobOutput, ...]:
     """Returns `job_outputs_for` one task as its assignment has them."""
-    if not _are_few(jobs, _wanted(job, task)):
+    if not _are_few(jobs, _wanted(jobs, job, task)):
         return (JobOutput(job.id, is_asked_for=True),)
     return await job_outputs_for(blobs, jobs, job, task)
 
@@ -217,7 +218,8 @@ async def job_outputs_for(
 
     The latter depend on the task, or may change with a retry of their job.
     """
-    wanted, names = _wanted(job, task), {}
+    wanted = await in_slices(listed(_wanted(jobs, job, task)))
+    names: dict[int, Names] = {}
     tasks: dict[int, list[int]] = {}
     for one in wanted:
         if one.each and one.task is not None:
@@ -229,6 +231,8 @@ async def job_outputs_for(
             names[source.id] = await names_of(blobs, source, None if is_whole else tasks.get(source.id, ()))
         except (UnknownBlob, BadBlob, OSError) as error:
             return (JobOutput(source.id, problem=f"the arguments that name them cannot be read: {error}"),)
+    # The members of a group come by name too.
+    wanted.sort(key=lambda one: "" if one.task is None else names.get(one.job, {}).get(one.task, ""))
     return await in_slices(_outputs_for(jobs, job.spec, wanted, names))
 
 
@@ -237,15 +241,23 @@ def has_attempt_outputs(spec: JobSpec) -> bool:
     return any(one.takes_some_files for one in spec.after)
 
 
-def _wanted(job: Job, task: int | None) -> list[Dependency]:
-    """Returns the dependencies whose files `job_outputs_for` lists, with one for each partner of the task."""
-    if task is None:
-        return [one for one in job.spec.after if one.files and not one.takes_some_files]
-    return [replace(one, task=task) if one.each else one for one in job.spec.after if one.takes_some_files]
+def _wanted(jobs: Mapping[int, Job], job: Job, task: int | None) -> Iterator[Dependency]:
+    """Yields the dependencies whose files `job_outputs_for` lists, with one for each partner of the task."""
+    for one in job.spec.after:
+        if not one.files or one.takes_some_files != (task is not None):
+            continue
+        if task is None or not one.each or (source := jobs.get(one.job)) is None:
+            yield one
+            continue
+        partners = job.partners_in(source, task)
+        for partner in partners:  # A group goes without the members that were cut short, as a whole job does.
+            if len(partners) == 1 or source.state_of(partner) not in CUT_SHORT_STATES:
+                yield replace(one, task=partner)
 
 
-def _are_few(jobs: Mapping[int, Job], wanted: Sequence[Dependency]) -> bool:
-    return sum(jobs[one.job].total if one.task is None and one.job in jobs else 1 for one in wanted) <= _FEW_TASKS
+def _are_few(jobs: Mapping[int, Job], wanted: Iterable[Dependency]) -> bool:
+    counts = (jobs[one.job].total if one.task is None and one.job in jobs else 1 for one in wanted)
+    return all(count <= _FEW_TASKS for count in accumulate(counts))
 
 
 def _outputs_for(
