@@ -54,6 +54,8 @@ _T = TypeVar("_T")
 #: What stays in memory for the next tasks. A pack has the small files of about a hundred neighbours.
 _KEPT_INDEXES, _KEPT_PACKS, _KEPT_LISTS = 8, 16, 4
 _PAUSE_S = 0.25
+#: One after the other, the small archives of a join would each cost a round trip.
+_ARCHIVES_AT_ONCE = 8
 #: So much is read from one holder before the leader is asked again, and at most so much is read twice after a failure.
 _LEG_BYTES = 32 * 1024 * 1024
 
@@ -142,11 +144,19 @@ class AttemptInputs:
                 pins.enter_context(self._blobs.cache.pinned(digest))
                 return await self._blobs.have(digest, FETCH_FOR_S)
 
-            for output in job_outputs:
+            async def with_archive(output: JobOutput) -> list[tuple[JobOutput, Path]]:
                 excused = contextlib.suppress(DepalmaError) if output.is_optional else contextlib.nullcontext()
                 with _errors_about(f"the output files of job {output.source}", output.digest), excused:
                     packed = await self._left_files.fetch(output, pins) if output.left_on else output
-                    files.job_outputs.append((output, await fetched(packed.digest)))
+                    return [(output, await fetched(packed.digest))]
+                return []
+
+            for first in range(0, len(job_outputs), _ARCHIVES_AT_ONCE):
+                fetches = map(with_archive, job_outputs[first : first + _ARCHIVES_AT_ONCE])
+                for found in await asyncio.gather(*fetches, return_exceptions=True):
+                    if isinstance(found, BaseException):
+                        raise found
+                    files.job_outputs += found
             if spec.each_file is not None and (tree := spec.each_file.tree) is not None:
                 with _errors_about("the task's own files", tree.digest):
                     if attempt.argument.argument_blob:

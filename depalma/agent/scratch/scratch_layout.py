@@ -79,9 +79,7 @@ class ScratchLayout:
             files.own.rename(self._spare / files.start_in)
             self._merge(_Source("the task's own input", "--input PATH=NAME"))
         for output, archive in files.job_outputs:
-            task_files.unpack(archive, self._spare / below("." if output.at_top else files.start_in, output.directory))
-            self._remove_outdated(output)
-            self._merge(_Source(f"job {output.source}", f"--input job:{output.source}=NAME", output))
+            self._add_job_output(output, archive)
         if files.from_hub:
             hub_cache.write_cache(files.from_hub, self._spare)
             self._merge(_Source("the cache of the hub"))
@@ -118,6 +116,23 @@ class ScratchLayout:
             if start != self._spare and os.path.lexists(start / OWN_DIRECTORY):
                 (start / OWN_DIRECTORY).rename(self._spare / OWN_DIRECTORY)
         self._merge(_Source("an input", "--input PATH=NAME"))
+
+    def _add_job_output(self, output: JobOutput, archive: Path) -> None:
+        """Unpacks files of another job. In a new directory, as most of a large join are, they need no merging."""
+        source = _Source(f"job {output.source}", f"--input job:{output.source}=NAME", output)
+        directory = below("." if output.at_top else self._files.start_in, output.directory)
+        target = self._top / directory
+        if os.path.lexists(target) or _first_non_directory(self._top, directory):
+            task_files.unpack(archive, self._spare / directory)
+            self._remove_outdated(output)
+            self._merge(source)
+            return
+        task_files.unpack(archive, target)
+        for name in (
+            *paths_down_to(directory),
+            *(one.name for one in walker.walk(str(target), prefix=f"{directory}/")),
+        ):
+            self._owners.setdefault(name, source)
 
     def _remove_outdated(self, output: JobOutput) -> None:
         """Where two parts of another job's task have the same path, keeps the newer. That is no clash."""

@@ -14,6 +14,7 @@ from depalma.model.data.attachments import MOST_DIGESTS
 
 #: The latest blobs of each host are remembered, up to this number.
 _BLOBS_PER_HOST = 2 * MOST_DIGESTS
+_LOTS_PER_HOST = 4
 #: The rate of transfers is the median of so many, so that one slow host does not decide it.
 _TIMED_FETCHES = 15
 
@@ -24,6 +25,7 @@ class DataLocations:
     def __init__(self) -> None:
         self._held: defaultdict[str, OrderedDict[str, None]] = defaultdict(OrderedDict)
         self._allowed: defaultdict[str, OrderedDict[str, None]] = defaultdict(OrderedDict)
+        self._allowed_lots: defaultdict[str, deque[frozenset[str]]] = defaultdict(lambda: deque(maxlen=_LOTS_PER_HOST))
         self._rates: deque[float] = deque(maxlen=_TIMED_FETCHES)
         self.bytes_per_s = BYTES_PER_S  #: how fast hosts have lately fetched large blobs
 
@@ -56,9 +58,17 @@ class DataLocations:
         """Lets a host fetch a blob, even if none of its jobs names it."""
         _append(self._allowed[host], digest)
 
+    def allow_all(self, host: str, digests: frozenset[str]) -> None:
+        """Lets a host fetch all these blobs, also if they are more than `allow` remembers."""
+        if len(digests) <= MOST_DIGESTS:
+            for digest in digests:
+                self.allow(host, digest)
+        elif digests not in self._allowed_lots[host]:
+            self._allowed_lots[host].append(digests)
+
     def is_allowed(self, host: str, digest: str) -> bool:
         """Returns whether the leader has lately allowed a host to fetch a blob."""
-        return digest in self._allowed.get(host, ())
+        return digest in self._allowed.get(host, ()) or any(digest in lot for lot in self._allowed_lots.get(host, ()))
 
 
 def _append(digests: OrderedDict[str, None], digest: str) -> None:

@@ -78,8 +78,7 @@ async def _pack_tree(links: HostLinks, files: JobFiles) -> PackedTree | None:
         return None
     stored = ((part.archive.digest, part.directory) for part in files.stored)
     archives = (*stored, *((packed.digest, ".") for packed in elsewhere))
-    for digest, _ in archives:
-        links.locations.allow(packer, digest)
+    links.locations.allow_all(packer, frozenset(digest for digest, _ in archives))
     order = PackDataSet(tuple(files.left.get(packer, ())), archives)
     tree = await _ask(links, packer, order)
     return None if tree.pending else PackedTree(tree, packer, order)
