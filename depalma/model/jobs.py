@@ -67,6 +67,14 @@ class Dependency(Struct, frozen=True, omit_defaults=True, gc=False, forbid_unkno
     job_name: str = ""  #: the name by which the user gave that job as an input; empty = by its id
     #: the waiting job gets a task for each of that job's files that match, or with `each` for each of its tasks
     gives_tasks: bool = False
+    #: The files or the checkpoint are those of the task that is first in this order, such as `loss` or `-accuracy`;
+    #: empty = that of the job's `prune`. It needs a dependency on the whole job beside it, which fills in `task`.
+    best: str | None = None
+
+    @property
+    def is_on_whole_job(self) -> bool:
+        """Whether the end of the other job is waited for, and not that of its tasks."""
+        return not self.each and self.task is None and self.best is None
 
     @property
     def source(self) -> str:
@@ -582,6 +590,7 @@ def merged_dependencies(after: list[Dependency]) -> tuple[Dependency, ...]:
 
     An input implies that its job has to succeed, unless the user has stated another condition for that job.
     """
+    best, after = [one for one in after if one.best is not None], [one for one in after if one.best is None]
     givers = {(one.job, one.each, one.task): one for one in after if one.gives_tasks}
     after = [replace(one, gives_tasks=False) for one in after if one != Dependency(one.job, gives_tasks=True)]
     stated = {(one.job, one.each): one for one in after if not (one.files or one.checkpoint) and one.task is None}
@@ -589,7 +598,16 @@ def merged_dependencies(after: list[Dependency]) -> tuple[Dependency, ...]:
     absorbed = {stated.get((one.job, one.each)) for one in after if one.files and one.task is None}
     merged = _with_checkpoint_joined([one for one in after if one not in absorbed])
     marked = [replace(one, gives_tasks=bool(givers.pop((one.job, one.each, one.task), None))) for one in merged]
-    return (*marked, *givers.values())
+    return _with_best([*marked, *givers.values()], best)
+
+
+def _with_best(after: list[Dependency], best: list[Dependency]) -> tuple[Dependency, ...]:
+    """Appends the dependencies on best tasks. Each needs one on its whole job, whose condition it takes."""
+    whole = {one.job: one for one in after if one.is_on_whole_job}
+    for one in sorted(best, key=lambda one: one.when != "ok"):
+        if one.job not in whole:
+            after.append(whole.setdefault(one.job, Dependency(one.job, one.when)))
+    return (*after, *dict.fromkeys(replace(one, when="ok" if whole[one.job].when == "ok" else "any") for one in best))
 
 
 def _on_stated_condition(taken: Dependency, stated: dict[tuple[int, bool], Dependency]) -> Dependency:

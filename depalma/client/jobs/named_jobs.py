@@ -21,6 +21,7 @@ from depalma.client.submission.job_fields import NamedDependency
 from depalma.errors import Rejected
 from depalma.model.attempts.in_task import JOB_USER
 from depalma.model.jobs import Dependency, merged_dependencies
+from depalma.model.submission.best_tasks import best_text, split_best
 from depalma.model.submission.job_names import is_job_name
 
 
@@ -56,6 +57,8 @@ def find_task(text: str) -> ApiCall[tuple[int, int | None]]:
 
     A job that is named `lr0.1` takes precedence over task 1 of the job `lr0`. Errors: Rejected (unknown_job).
     """
+    if best := (yield from find_best(text)):
+        return best[0], (yield from job_routes.task(f"{best[0]}.{best_text(best[1])}"))["index"]
     match = re.fullmatch(r"(.+)\.([0-9]{1,9})", text)
     if match is None:
         return (yield from find_job(text)), None
@@ -65,6 +68,12 @@ def find_task(text: str) -> ApiCall[tuple[int, int | None]]:
         if job := (yield from newest_named(name)):
             return job, task
     raise _unknown(text)
+
+
+def find_best(text: str) -> ApiCall[tuple[int, str] | None]:
+    """Returns the job's id and the order in a text like `sweep.best:loss`, unless a job has that text as its name."""
+    name, order = split_best(text)
+    return None if order is None or (yield from newest_named(text)) else ((yield from find_job(name)), order)
 
 
 def spare_sources(after: Iterable[Dependency]) -> ApiCall[None]:
@@ -92,7 +101,10 @@ def _with_id(one: NamedDependency) -> ApiCall[Dependency]:
     """Resolves the name in a dependency. Only one that takes files or a checkpoint may name a single task."""
     fields = asdict(one)
     text = fields.pop("name")
-    if one.files or one.checkpoint:
+    if (one.files or one.checkpoint) and (best := (yield from find_best(text))):
+        name = split_best(text)[0]
+        fields |= {"job": best[0], "best": best[1], "job_name": name if is_job_name(name) else ""}
+    elif one.files or one.checkpoint:
         fields["job"], task = yield from find_task(text)
         fields["checkpoint_task" if one.checkpoint else "task"] = task
         if is_job_name(text):

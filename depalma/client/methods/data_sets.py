@@ -9,7 +9,8 @@ from pathlib import Path
 from depalma.client import functions
 from depalma.client.api_call import ApiCall, api_method, file_method
 from depalma.client.decoding import decoded_rows
-from depalma.client.jobs.named_jobs import find_task
+from depalma.client.jobs.calls import wait_job
+from depalma.client.jobs.named_jobs import find_best, find_task
 from depalma.client.routes import data_sets as routes
 from depalma.client.submission.job_fields import user_names
 from depalma.client.submission.job_inputs import is_job_or_task, names_job
@@ -58,6 +59,8 @@ class DataSetMethods:
             source = str(directory).partition(":")[2]
             if not is_job_or_task(source):
                 raise ValueError(f"directory: {directory!r} given; allowed: a path, job:42, job:42.7 or job:NAME")
+            if best := (yield from find_best(source)):
+                yield from wait_job(best[0], timeout_s=None)
             job, task = yield from find_task(source)
             return (yield from data_sets.add_from_job(name, job, task, force=force))
         return (yield from data_sets.add(name, Path(directory).expanduser(), progress, force=force))

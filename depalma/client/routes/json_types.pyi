@@ -275,6 +275,7 @@ class DependencyJson(TypedDict, total=False):
     task: int | None
     job_name: str
     gives_tasks: bool
+    best: str | None
 
 class DirectoryChoiceJson(TypedDict, total=False):
     is_shared: bool

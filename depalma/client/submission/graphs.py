@@ -21,6 +21,7 @@ from depalma.client.submission.specs import JobOptions, PreparedJob
 from depalma.errors import DepalmaError
 from depalma.model import Dependency
 from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS
+from depalma.model.submission.best_tasks import split_best
 from depalma.model.submission.reuse import ReuseForecast
 from depalma.model.text.id_lists import parse_ids
 from depalma.model.text.names import normalised
@@ -260,7 +261,7 @@ def _split(name: str, options: dict[str, Any]) -> tuple[list[_Named], dict[str, 
     except ValueError as error:
         raise GraphError(f"{name}: {error}") from error
     for source in sources:
-        if re.fullmatch(r"[0-9]+(\.[0-9]+)?", source.job):
+        if re.fullmatch(r"[0-9]+(\.[0-9]+)?", split_best(source.job)[0]):
             options["inputs"].append(f"job:{source.job}={source.directory}")
         else:
             dependencies.append(_Named(normalised(source.job), files=source.directory))
@@ -281,11 +282,11 @@ def resolved(prepared_jobs: Mapping[str, tuple[PreparedJob, list[_Named]]]) -> d
     for name, (prepared, dependencies) in prepared_jobs.items():
         after = []
         for other in dependencies:
-            job, task = _job_and_task(other.job, positions) if other.files else (other.job, None)
+            job, task, best = _job_and_task(other.job, positions) if other.files else (other.job, None, None)
             if job not in positions:
                 where = f"{name}: {'inputs' if other.files else 'after'}"
                 raise GraphError(f"{where}: there is no {other.job!r} in the graph; allowed: {', '.join(positions)}")
-            after.append(Dependency(positions[job], other.when, other.each, other.files, task=task))
+            after.append(Dependency(positions[job], other.when, other.each, other.files, task=task, best=best))
         spec = msgspec.structs.replace(
             prepared.spec, after=(*(_in_graph(name, one, positions) for one in prepared.spec.after), *after)
         )
@@ -304,16 +305,19 @@ def _in_graph(step: str, one: Dependency, positions: Mapping[str, int]) -> Depen
             )
         return Dependency(positions[normalised(one.name)], gives_tasks=True)
     if isinstance(one, NamedDependency) and one.checkpoint:
-        name, task = _job_and_task(normalised(one.name), positions)
+        name, task, best = _job_and_task(normalised(one.name), positions)
         if name in positions:
-            return Dependency(positions[name], one.when, checkpoint=True, checkpoint_task=task)
+            return Dependency(positions[name], one.when, checkpoint=True, checkpoint_task=task, best=best)
     return one
 
 
-def _job_and_task(text: str, names: Mapping[str, int]) -> tuple[str, int | None]:
-    """Splits `NAME` or `NAME.TASK` into job and task.
+def _job_and_task(text: str, names: Mapping[str, int]) -> tuple[str, int | None, str | None]:
+    """Splits `NAME`, `NAME.TASK` or `NAME.best:ORDER` into job, task and order.
 
     A job that is named `lr0.1` takes precedence over task 1 of `lr0`.
     """
-    match = re.fullmatch(r"(.+)\.([0-9]{1,9})", text)
-    return (text, None) if match is None or text in names else (match[1], int(match[2]))
+    if text in names:
+        return text, None, None
+    name, best = split_best(text)
+    match = re.fullmatch(r"(.+)\.([0-9]{1,9})", text) if best is None else None
+    return (name, None, best) if match is None else (match[1], int(match[2]), None)

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from depalma import items
 from depalma.common.event_loop import Slices
 from depalma.common.files import names
+from depalma.master.api.best_tasks import with_best_checked
 from depalma.master.api.permissions import not_a_reader
 from depalma.master.api.problems import Problem, bad_field, shown
 from depalma.master.api.services import RequestContext
@@ -79,6 +80,7 @@ async def spec_with_data_versions(api: RequestContext, spec: JobSpec, graph: Seq
     """
     if not graph:
         (spec,) = _with_followed_tasks(api.state.jobs, [spec])
+    spec = replace(spec, after=tuple([await with_best_checked(api, one, graph) for one in spec.after]))
     if spec.each_file is not None:
         spec = await _with_own_tree(api, spec, spec.each_file)
     _check_checkpoint(api, spec)

@@ -151,7 +151,7 @@ class Job(JobTasks):
         """Sets the unmet dependencies of a job, and blocks its tasks if each waits for the task of equal index in
         another job. An empty `after` clears the dependencies.
         """
-        self.unmet = dict.fromkeys(after) or NOTHING_UNMET
+        self.unmet = dict.fromkeys(one for one in after if one.best is None) or NOTHING_UNMET
         each = sum(one.each for one in after)
         if each and self.states:
             self.block((1 << each) - 1)
@@ -161,7 +161,7 @@ class Job(JobTasks):
 
         The range of cancelled tasks always comes back too. Returns how many tasks wait again.
         """
-        after, queued = self.spec.after, self.queued
+        after, queued = [one for one in self.spec.after if one.best is None], self.queued
         yield from self.revive()
         self.unmet = dict.fromkeys(one for one in after if one.each or self.cancelled or one in self.unmet)
         mask = (1 << sum(one.each for one in after)) - 1

@@ -88,7 +88,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     Attached: _seen_by(nobody="code data"),
     Alternative: _seen_by(everybody="cpus memory_bytes gpus resources gpu_memory_bytes gpu_model"),
     Dependency: _seen_by(
-        everybody="job when each checkpoint checkpoint_task task gives_tasks", readers="files", nobody="job_name"
+        everybody="job when each checkpoint checkpoint_task task gives_tasks", readers="files best", nobody="job_name"
     ),
     Parent: _seen_by(nobody="job task attempt fence"),
     SubmitDirectory: _seen_by(nobody="path inode changed_at hosts umask uid is_shared"),

@@ -64,10 +64,15 @@ def data_add(session: CliSession, name: str, directory: str, force: bool) -> Non
     job:42 waits for that job, and takes its outputs, or else its checkpoint and the files that it left. They do not
     pass through this machine. job:42.7 does so for one task, whatever becomes of the others.
     """
+    from depalma.client.jobs.calls import wait_job
+    from depalma.client.jobs.named_jobs import find_best
     from depalma.client.submission.job_inputs import names_job
     from depalma.client.transfers import data_sets
 
     if names_job(directory):
+        if best := session.run(find_best(directory.partition(":")[2])):
+            session.narrate(f"the best task is chosen when job {best[0]} has ended")
+            session.run(wait_job(best[0], timeout_s=None))
         job, task = ids.TARGET.with_ids(session, ids.TARGET.convert(directory.partition(":")[2], None, None))
         kind, number = ("job", job) if task is None else ("task", f"{job}.{task}")
         view = session.run(job_routes.job(job)) if task is None else session.run(job_routes.task(number))

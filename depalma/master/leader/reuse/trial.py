@@ -17,6 +17,7 @@ from depalma.master.state.handlers.graphs import with_ids
 from depalma.master.state.handlers.reuse import apply_comparison
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.awaited_ends import end_of
+from depalma.master.state.queue.best_tasks import NoBest, choose
 from depalma.master.state.queue.dependencies import is_met_by
 from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, inherit
 from depalma.model import JobSpec
@@ -77,8 +78,10 @@ async def _meet_dependencies(blobs: BlobService, jobs: Mapping[int, Job], job: J
             if source.has(index) and is_met_by(one, source.state_of(index)):
                 job.met_by_task(index - job.first, 1 << bit)
     for one in job.spec.after:
-        if not one.each and is_met_by(one, end_of(jobs[one.job], one.task)):
-            with suppress(NoCheckpoint):
+        if one in job.unmet and not one.each and is_met_by(one, end_of(jobs[one.job], one.task)):
+            with suppress(NoCheckpoint, NoBest):
+                if one.is_on_whole_job:
+                    await in_slices(choose(job, jobs[one.job]))
                 if one.checkpoint:
                     inherit(job, one, jobs[one.job], marks_origin=True)
                 job.met(one)

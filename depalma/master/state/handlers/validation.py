@@ -33,6 +33,7 @@ from depalma.model.jobs import LATEST_AT, MAX_ALTERNATIVES, MAX_SURVIVE_S, OPTIO
 from depalma.model.machines import gpus as cards
 from depalma.model.machines.gpu_fractions import parts_of
 from depalma.model.output.progress import AXES
+from depalma.model.output.reported_values import LOWEST
 from depalma.model.software.images import IMAGE_COMMAND, image_problem
 from depalma.model.submission.arrays import MAX_HOSTS, MAX_LISTED_INDICES
 from depalma.model.submission.reuse import reuse_problem
@@ -601,6 +602,13 @@ def _dependency_problem(one: Dependency) -> LogCommandRejected | None:
     return range_problem("after.task", one.task, 0, 1 << 50)
 
 
+def _is_best_input(one: Dependency) -> bool:
+    """Returns whether a dependency takes files or a checkpoint, and its `best` could be the name of a value."""
+    name = (one.best or "").removeprefix("-")
+    takes_one = bool(one.files or one.checkpoint) and not (one.each or one.gives_tasks)
+    return takes_one and is_plain(name) and len(name) <= len(LOWEST) + MAX_NAME_BYTES
+
+
 def _after_problem(spec: JobSpec) -> LogCommandRejected | None:
     """Refuses dependencies that are invalid in any state. Whether the named jobs exist is checked elsewhere."""
     after = spec.after
@@ -608,7 +616,12 @@ def _after_problem(spec: JobSpec) -> LogCommandRejected | None:
         return None
     if len(after) > MAX_AFTER:
         return bad_field("after", f"{len(after)} dependencies", f"at most {MAX_AFTER}")
-    if len({(one.job, one.each, one.task) for one in after}) < len(after):
+    awaited, whole = [one for one in after if one.best is None], {one.job for one in after if one.is_on_whole_job}
+    for one in after:
+        if one.best is not None and not (_is_best_input(one) and one.job in whole):
+            allowed = "a name such as -accuracy, for files or a checkpoint, beside a dependency on the whole job"
+            return bad_field("after.best", one.best, allowed)
+    if len({(one.job, one.each, one.task) for one in awaited}) < len(awaited):
         return bad_field("after", [one.job for one in after], "each job once, and its tasks of equal index once")
     if wrong := next((one.when for one in after if one.when not in ("ok", "fail", "any")), None):
         return bad_field("after.when", wrong, "ok, fail, any")

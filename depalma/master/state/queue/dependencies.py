@@ -17,6 +17,7 @@ from depalma.master.state.completions import OWN_INDEX
 from depalma.master.state.handlers.validation import bad_field
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.awaited_ends import ABSENT, advice_on_parts, end_of
+from depalma.master.state.queue.best_tasks import choose_or_end
 from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, inherit
 from depalma.master.state.queue.sources import add_sources, awaited_results, check_sources, follow_results
 from depalma.master.state.queue.waiters import Dependents
@@ -272,6 +273,8 @@ def _apply_end(state: ClusterState, job: Job, one: Dependency, source: Job, at: 
         if one.files and one.task is None and not state.replays_before(6):  # Old rule: the reason has no advice.
             reason += advice_on_parts(source)
         yield from state.cancel_in_steps(job, at, reason=reason, need=UnmetNeed("job", source.id))
+        return
+    elif one.is_on_whole_job and not (yield from choose_or_end(state, job, source, at)):
         return
     elif one.checkpoint:
         try:
