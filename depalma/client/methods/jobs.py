@@ -31,6 +31,7 @@ from depalma.model.api.previews import Preview
 from depalma.model.data.storage import JobsRemoved
 from depalma.model.output.progress import JobCurves, Sweep, TaskProgress
 from depalma.model.protocols.results import TaskResult
+from depalma.model.submission.best_tasks import best_text
 from depalma.model.submission.job_names import is_job_name
 from depalma.model.task_states import FAILURE_STATES
 
@@ -356,6 +357,14 @@ class JobHandleMethods:
         the best value, and add it to the values under that name. `tasks()` has the last values of all tasks.
         """
         return decoded((yield from job_reports.progress_page(self.id, sort, limit)), Sweep).tasks
+
+    @api_method
+    def best(self, sort: str = "") -> ApiCall[TaskView]:
+        """Returns the succeeded task that is first so far by `sort`, as in `reports`, or else by the job's `prune`.
+
+        Errors: Rejected (unknown_task if none has reported that value, bad_field).
+        """
+        return decoded((yield from job_routes.task(f"{self.id}.{best_text(sort)}")), TaskView)
 
     @api_method
     def curves(self, *indices: int, name: str = "") -> ApiCall[JobCurves]:

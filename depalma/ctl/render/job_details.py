@@ -169,6 +169,8 @@ def _dependency(after: DependencyJson) -> str:
     """
     source = f"job {after['job']}" if after.get("task") is None else f"task {after['job']}.{after['task']}"
     remarks = [] if after.get("when", "ok") == "ok" else [after["when"]]
+    if best := after.get("best"):
+        remarks.append(f"the best{' task' * (after.get('task') is None)} by {best}")
     if after.get("files"):
         remarks.append("with its output files")
     return source + (f" ({', '.join(remarks)})" if remarks else "")

@@ -323,6 +323,8 @@ async def _serve(api: Api, route: Route, request: web.Request, handler: Handler)
             api.access.confirm(api.caller, SERVED.get().token)
     elif route.mode is Mode.WRITE:
         await api.state_at_rest()
+    if "task" in request.match_info:
+        request.match_info["task"] = await tasks.with_best_found(api, request.match_info["task"])
     api.access.check_subject(route.permission, request)
     return await handler(request)
 

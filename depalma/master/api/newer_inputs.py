@@ -18,6 +18,7 @@ from depalma.master.state.jobs import Job
 from depalma.master.state.queue.dependencies import doomed
 from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, versions_for
 from depalma.model.jobs import DataVersion, Dependency, JobSpec
+from depalma.model.submission.best_tasks import best_text
 
 
 def warning_of_newer_inputs(api: Api, copy: JobSpec) -> str:
@@ -69,6 +70,8 @@ def _newer_namesakes(api: Api, copy: JobSpec, dependency: Dependency) -> Iterato
 
 def _can_replace(state: ClusterState, job: Job, dependency: Dependency, copy: JobSpec) -> bool:
     """Returns whether `job` could replace the source of a dependency without the copy being refused or cancelled."""
+    if dependency.best:  # The newer job has a best task of its own.
+        dependency = replace(dependency, task=None, checkpoint_task=None)
     if job.removed or (dependency.task is not None and not job.has(dependency.task)):
         return False
     if dependency.checkpoint:
@@ -96,11 +99,11 @@ def _job_options(api: Api, copy: JobSpec, replacements: dict[Dependency, Job]) -
         job = _as_typed(api, copy, replacements[one].id if one in replacements else one.job, one.job_name)
         if one.files and replaces_inputs:
             place = "" if one.files == "." else f"={one.files}"
-            options += ["--input", f"job:{_with_task(job, one.task)}{place}"]
+            options += ["--input", f"job:{_with_task(job, one.task, one.best)}{place}"]
             if one.each or one.when != "ok":
                 options += ["--after-each" if one.each else "--after", f"{job}:{one.when}"]
         if one.checkpoint and one in replacements:
-            options += checkpoint_option(copy, _with_task(job, one.checkpoint_task))
+            options += checkpoint_option(copy, _with_task(job, one.checkpoint_task, one.best))
     return options
 
 
@@ -113,8 +116,8 @@ def _as_typed(api: Api, copy: JobSpec, job_id: int, name: str) -> str:
     return name if named is not None and named.id == job_id else str(job_id)
 
 
-def _with_task(job: str, task: int | None) -> str:
-    return job if task is None else f"{job}.{task}"
+def _with_task(job: str, task: int | None, best: str | None) -> str:
+    return f"{job}.{best_text(best)}" if best else job if task is None else f"{job}.{task}"
 
 
 def _newer_version(api: Api, data: DataVersion) -> int:

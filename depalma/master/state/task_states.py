@@ -75,6 +75,7 @@ _RETRIED_SUSPENDED = "RetryJobs, in a job that is suspended"
 _BROUGHT_BACK = "RetryJobs of what it waited for"
 _RECOMPUTED = "its result was lost (RecomputeResult, FinishTasks)"
 _WAITS_AGAIN = "RetryJobs of a cancelled job that waits for another one"
+_NO_BEST = "the job whose best task it takes has none"
 _PRUNED = "any end but a success, after ReachRungs or PruneTasks has marked it"
 _PRUNED_WAITING = "the task of equal index whose success it waited for was pruned"
 _AS_UNSUSPENDED = "the same causes as for a task that is not suspended"
@@ -84,12 +85,13 @@ _RESUMED = "ResumeJobs"
 #: Every legal move of a task and what makes it. A pair that is not here never happens.
 TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
     ("held", "cancelled"): _CANCELLED_WAITING,
+    ("held", "failed"): _NO_BEST,
     ("held", "queued"): "ReleaseJobs",
     ("held", "blocked"): "ReleaseJobs, and what it waits for has not ended",
     ("blocked", "held"): "HoldJobs",
     ("blocked", "queued"): "what it waited for ended as it asked for; PassTime: its time has come",
     ("blocked", "cancelled"): _CANCELLED_WAITING,
-    ("blocked", "failed"): "AddFileTasks: no file was found for the job",
+    ("blocked", "failed"): f"AddFileTasks: no file was found for the job; {_NO_BEST}",
     ("queued", "held"): "HoldJobs",
     ("queued", "blocked"): "FinishTasks: a task with the same sources has missed a result",
     ("queued", "assigned"): "AssignTasks",
@@ -119,6 +121,7 @@ TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
     ("succeeded", "held"): "as to queued, in a job that is held",
     ("cancelled", "blocked"): _BROUGHT_BACK,
     ("cancelled", "suspended"): f"{_BROUGHT_BACK}, in a job that is suspended",
+    ("cancelled", "failed"): f"RetryJobs, if {_NO_BEST}",
     ("cancelled", "queued"): _RETRIED_GANG,
     ("cancelled", "held"): f"{_RETRIED_GANG}, or of what it waited for, in a job that is held",
     ("assigned", "held"): _AGAIN_HELD,

@@ -14,6 +14,11 @@ def split_best(text: str) -> tuple[str, str | None]:
     return (match[1], match[2] or "") if match else (text, None)
 
 
+def best_text(order: str) -> str:
+    """Returns what stands after `JOB.` for the first task in this order."""
+    return f"best:{order}" if order else "best"
+
+
 def no_best(job: int, order: str, names: Collection[str]) -> str:
     """Returns why a job has no best task, with the `names` that its tasks have reported."""
     return f"no task of job {job} has succeeded with a number for {order.removeprefix('-')}; {reported(names)}"

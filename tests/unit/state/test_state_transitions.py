@@ -199,6 +199,20 @@ def moves_without_files(make_bench) -> set[tuple[str, str]]:
     return bench.seen
 
 
+def moves_without_best(make_bench):
+    """Returns the moves of a held and a cancelled task that are to take the best of a job without values."""
+    bench = make_bench()
+    bench.host()
+    bench.submit()
+    for _ in range(2):
+        bench.submit(hold=True, after=(Dependency(1), Dependency(1, files=".", best="loss")))
+    bench.cancel(3)
+    bench.assign(REF)
+    bench.finish(REF)
+    bench.ok(c.RetryJobs("", (3,), bench.tick(), cancelled=True))
+    return bench.seen
+
+
 def moves_after_lost_results(make_bench):
     """Job 3 misses the result of job 2, while that is suspended, or after its own source was forgotten."""
     found = set()
@@ -242,7 +256,7 @@ def test_moves(word, make_bench):
     legal = {pair for pair in TRANSITIONS if pair[0] == word}
     in_gangs = {pair for pair in moves_in_a_gang(make_bench) if pair[0] == word}
     found = moves_from(make_bench, word) | moves_of_dependents(make_bench) | moves_after_lost_results(make_bench)
-    found |= moves_without_files(make_bench)
+    found |= moves_without_files(make_bench) | moves_without_best(make_bench)
     found |= moves_by_reuse(make_bench) | moves_without_outputs(make_bench)
     if word in ("failed", "timed_out", "lost"):
         found |= moves_from(make_bench, word, suspended=True) | moves_of_a_cancelled_job(make_bench, word)

@@ -56,7 +56,7 @@ def or_archived(live: Handler, archived: Callable[[Api, web.Request, Job], Await
         try:
             return await live(api, request)
         except ForgottenJob as forgotten:
-            job = await _find(api, forgotten.job)
+            job = await find_archived(api, forgotten.job)
         served = SERVED.get()
         served.archived = job
         # The middleware could not check the job's owner, because the state does not have the job.
@@ -67,7 +67,7 @@ def or_archived(live: Handler, archived: Callable[[Api, web.Request, Job], Await
     return handler
 
 
-async def _find(api: Api, job_id: int) -> Job:
+async def find_archived(api: Api, job_id: int) -> Job:
     """Returns a forgotten job from the archive. Errors: ForgottenJob, which says why it is not there."""
     archive = api.services.archive
     try:

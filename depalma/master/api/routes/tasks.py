@@ -10,12 +10,14 @@ from typing import cast
 from aiohttp import web
 from msgspec.structs import replace
 
+from depalma.master.api.best_tasks import best_index, order_of
 from depalma.master.api.blob_download import send_file
 from depalma.master.api.context import Api, now
+from depalma.master.api.permissions import check_job
 from depalma.master.api.problems import Problem, bad_field, shown
 from depalma.master.api.request_parsing import integer, query_choice, query_integer, query_wait_s
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
-from depalma.master.api.routes.archived_jobs import or_archived, output_gone, result_gone
+from depalma.master.api.routes.archived_jobs import ForgottenJob, find_archived, or_archived, output_gone, result_gone
 from depalma.master.api.routes.job_listing import MAX_PAGE, STATES
 from depalma.master.api.routes.jobs import find_job
 from depalma.master.api.schemas import TaskList
@@ -28,6 +30,7 @@ from depalma.master.state.jobs import Job
 from depalma.master.state.queries.views import task_view, task_views
 from depalma.master.state.steps import listed
 from depalma.model import TaskState, TaskView
+from depalma.model.submission.best_tasks import split_best
 
 
 def find_task(api: Api, text: str) -> tuple[Job, int]:
@@ -37,6 +40,19 @@ def find_task(api: Api, text: str) -> tuple[Job, int]:
         raise Problem("bad_field", f"task: {shown(text)} given; allowed: JOB.INDEX, like 42.7")
     job = find_job(api, job_text)
     return job, task_index(job, text)
+
+
+async def with_best_found(api: Api, text: str) -> str:
+    """Returns `42.7` for a text like `42.best:loss`, and any other text unchanged. Errors: Problem."""
+    name, order = split_best(text)
+    if order is None:
+        return text
+    try:
+        job = find_job(api, name)
+    except ForgottenJob as forgotten:
+        job = await find_archived(api, forgotten.job)
+    check_job(api.caller, Permission.OUTPUT, job)
+    return f"{job.id}.{await best_index(job, order_of(job.spec, order, name))}"
 
 
 def task_index(job: Job, text: str) -> int:
@@ -93,7 +109,10 @@ def _with_outage(api: Api, job: Job, view: TaskView) -> TaskView:
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
-    """Shows a task with its attempts. With `until=final`, waits for its end first, for up to `wait`."""
+    """Shows a task with its attempts. With `until=final`, waits for its end first, for up to `wait`.
+
+    In this path and those below it, `42.best:loss` is the succeeded task with the lowest loss so far.
+    """
     job, index = find_task(api, request.match_info["task"])
     if query_choice(request, "until", ("final",)):
 

@@ -84,7 +84,7 @@ def dependencies_of(spec: JobSpec) -> tuple[Dependency, ...]:
 
 def _as_shown(one: Dependency) -> Dependency:
     """Returns a dependency as it was asked for, without the fields that the masters fill in."""
-    return replace(one, job_name="", task=None if one.checkpoint and not one.files else one.task)
+    return replace(one, job_name="", task=None if one.checkpoint and not (one.files or one.best) else one.task)
 
 
 class _Dependents:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.jobs import Job
+from depalma.master.state.queries.progress import has_stored_values, task_values
 from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, inherit
 from depalma.master.state.steps import Steps
 from depalma.master.state.task_states import FAILED, QUEUED, SUCCEEDED
@@ -27,14 +28,14 @@ def best_of(source: Job, order: str) -> Steps[int]:
     """Returns the succeeded task that `show --sort` puts first. Errors: NoBest."""
     name, names = order.removeprefix("-"), dict[str, None]()
     best: tuple[tuple[int, float], int] | None = None
-    for index in range(source.first, source.first + source.total) if source.done.has_values else ():
-        if record := source.outcome(index):
-            values = picked(record.values, name)
-            if record.state == "succeeded" and values.get(name) is not None:
-                own = standing(index, record.state, values, name, descending=order != name), index
-                best = min(best or own, own)
-            elif best is None and len(names) < MAX_NAMES:
-                names.update(dict.fromkeys(names_in(record.values)))
+    for index in range(source.first, source.first + source.total) if has_stored_values(source) else ():
+        reported = task_values(None, source, index)
+        values = picked(reported, name)
+        if source.states[index - source.first] == SUCCEEDED and values.get(name) is not None:
+            own = standing(index, "succeeded", values, name, descending=order != name), index
+            best = min(best or own, own)
+        elif best is None and len(names) < MAX_NAMES:
+            names.update(dict.fromkeys(names_in(reported)))
         if index % 50 == 0:
             yield
     if best is None:

@@ -75,12 +75,12 @@ export function Vitals({ job }) {
   return html`<div class="card vitals">${progressVital(job)}${timeVital(job)}${job.uses && usageVitals(job)}</div>`;
 }
 
-/** Links to jobs `{job, task, when, each, files}`. */
+/** Links to jobs `{job, task, when, each, files, best}`. */
 function jobLinks(links) {
-  const link = ({ job, task, when, each, files }) => html`
+  const link = ({ job, task, when, each, files, best }) => html`
     <span>
       <a href=${href(task == null ? `/jobs/${job}` : `/tasks/${job}.${task}`)}>${task == null ? `Job ${job}` : `Task ${job}.${task}`}</a>
-      ${when && ` ${CONDITIONS[when]}`}${each && ", task by task"}${files && ", for its files"}
+      ${when && ` ${CONDITIONS[when]}`}${each && ", task by task"}${best && `, the best by ${best}`}${files && ", for its files"}
     </span>
   `;
   const more = links.length > MAX_LINKS && `and ${number(links.length - MAX_LINKS)} more`;
