@@ -218,6 +218,7 @@ class ColumnsJson(TypedDict, total=False):
     names: list[str]
     in_rows: bool
     literal_braces: bool
+    mixed: list[int]
 
 class CurrentGpuUseJson(TypedDict, total=False):
     busy_percent: float | None
@@ -275,6 +276,7 @@ class DependencyJson(TypedDict, total=False):
     task: int | None
     job_name: str
     gives_tasks: bool
+    by_name: bool
     best: str | None
 
 class DirectoryChoiceJson(TypedDict, total=False):
@@ -823,6 +825,7 @@ class JobSpecJson(TypedDict, total=False):
     each_file: EachFileJson | None
     reuse: bool
     reads: list[str]
+    by: str
 
 class JobUsageJson(TypedDict, total=False):
     cpus: float
@@ -911,6 +914,8 @@ class JobViewJson(TypedDict, total=False):
     warnings: list[str]
     lifetimes: list[LifetimeJson]
     warned_tasks: list[WarnedTaskJson]
+    parent: str
+    children: list[int]
 
 class JobsCancelledJson(TypedDict, total=False):
     cancelled: list[int]

@@ -126,7 +126,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     JobView: _seen_by(
         everybody="id name user kind state priority tags group submitted_at started_at finished_at code_index tasks "
         "exit_code reason open archived removed submitted_by never_starts progress paused_s paused_since asked uses "
-        "time_left_s verdict after dependents kept_on_hosts lifetimes waits_for_storage "
+        "time_left_s verdict after dependents parent children kept_on_hosts lifetimes waits_for_storage "
         "is_cancelled starts_at readers awaits_tasks actions",
         readers="command command_line failure cause advice checkpoint warnings warned_tasks",
     ),
