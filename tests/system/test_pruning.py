@@ -88,12 +88,10 @@ def test_a_call_that_needs_a_pruned_one_raises_the_same(client: Client, wait_unt
             future.result(60)
 
 
-def test_a_name_that_is_never_reported_is_warned_of(ctl: Ctl) -> None:
-    def said(name: str) -> str:
-        return ctl("map", "--wait", "--prune", name, "echo loss={} >&3", ":::", "1", "2").stderr
-
-    assert "no value 'los'" in said("los")
-    assert "no value" not in said("loss")
+def test_a_name_that_is_never_reported_fails_the_job(ctl: Ctl, client: Client) -> None:
+    line = "echo loss=1 >&3; sleep {}"
+    assert "reported: loss" in ctl("map", "--wait", "--prune", "los", line, ":::", "0", "300", code=1).stderr
+    assert [task.state for task in client.job("last").tasks()] == ["failed", "cancelled"]
 
 
 def test_the_command_line_prunes_and_shows_it(ctl: Ctl, client: Client, wait_until: Any) -> None:
@@ -121,3 +119,21 @@ def test_optuna_prunes_in_the_example(environment: dict[str, str], client: Clien
     pruned = sum(job.tasks.pruned for job in client.jobs(all=True) if job.name.startswith("trial-"))
     assert pruned > 0
     assert f"{pruned} of 12 were pruned" in done.stdout
+
+
+def test_optuna_as_a_job_repeats_no_trial_after_a_drain(
+    fresh_cluster: Callable[..., LocalCluster], wait_until: Any
+) -> None:
+    pytest.importorskip("optuna")
+    example = Path(__file__).parents[2] / "examples/optuna_search.py"
+    with fresh_cluster(masters=1, agents=2).client() as client:
+        words = [sys.executable, str(example), "--trials", "6", "--at-once", "2", "--pause", "0.05"]
+        search = client.command(words, checkpoint="study")
+        wait_until(lambda: client.jobs(name="trial-3"))
+        client.drain_host(search.tasks()[0].host, deadline_s=0)
+        assert search.wait(240).state == "succeeded", search.logs(0, stream="stderr")
+        assert search.tasks()[0].attempt == 2
+        trials = [client.job(job).view() for job in search.view().children]
+        assert [(job.name, job.parent) for job in trials] == [(f"trial-{at}", f"{search.id}.0") for at in range(6)]
+        assert {job.state for job in trials} == {"succeeded"}
+        assert f"{sum(job.tasks.pruned for job in trials)} of 6 were pruned" in search.logs(0)

@@ -252,17 +252,11 @@ class ProgressTracker(AttemptListener):
             names = names_by_user[user]
             if ref in self._followed or attempt.outliving or (names and report_file_name(ref) in names):
                 self._read(ref, running_s, has_ended=True)
-            is_reported = False
             if ref in self._followed:
                 attempt.warnings.update(self._problems_of(ref))
                 record = self._finish(ref)
                 attempt.last_values, attempt.gpu_use = record.last_values, record.gpu.total() if record.gpu else None
                 attempt.rungs = record.trial.rungs if record.trial else ()
-                is_reported = record.trial is not None and record.trial.reports > 0
-            # An attempt that is stopped, or goes on from a checkpoint, may end before its next report.
-            is_whole = ref[2] == 1 and not attempt.forced_outcome
-            if (name := attempt.job.spec.prune.removeprefix("-")) and is_whole and not is_reported:
-                attempt.warnings["prune"] = as_warning(f"it has reported no value {name!r}, so --prune cannot judge it")
 
     def _finish(self, ref: AttemptRef) -> AttemptRecord:
         """Stops tracking an attempt: saves its record if it has any data, and deletes its file of progress lines."""

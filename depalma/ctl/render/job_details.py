@@ -10,6 +10,7 @@ from depalma.ctl.render import gpus
 from depalma.ctl.render.eta import progress_bar
 from depalma.ctl.render.text_format import count, duration, figures, listed, moment, size
 from depalma.model.attempts.ports import NOTEBOOK_PORT, NOTEBOOK_TAG
+from depalma.model.text.id_lists import ids_text
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import (
@@ -119,6 +120,8 @@ def asked_lines(job: JobViewJson) -> Lines:
         ("Outputs", "all files that it writes" if "**" in outputs else shlex.join(outputs)),
         ("Runs after", listed(map(_dependency, job["after"] or ()), limit=10)),
         ("Needed by", listed((f"job {other}" for other in job["dependents"] or ()), limit=10)),
+        ("Parent", job["parent"] and f"task {job['parent']}"),
+        ("Nested jobs", listed(ids_text(job["children"] or ()).split(), limit=20)),
     ]
 
 

@@ -161,6 +161,8 @@ class JobView(Struct, frozen=True, kw_only=True):
     warnings: tuple[str, ...] = ()  #: of up to five tasks; in a job of several, each begins with `task 42.7: `
     lifetimes: tuple[Lifetime, ...] = ()  #: once it has ended
     warned_tasks: tuple[WarnedTask, ...] = ()  #: those warnings, each task with its own
+    parent: str = ""  #: the task that has submitted it, such as `42.0`, while that task's job is not archived
+    children: tuple[int, ...] = ()  #: the first jobs that its tasks have submitted
 
 
 class AttemptView(Struct, frozen=True, kw_only=True):

@@ -82,6 +82,12 @@ def test_steps_count_only_while_the_length_of_a_trial_is_known() -> None:
     assert not enter(5, 100), "it had ended before it was judged"
 
 
+@pytest.mark.parametrize("every", [100, 300])
+def test_steps_do_not_count_once_a_trial_has_reported_progress(every: int) -> None:
+    positions = [f"step={step}" + f" progress={step / 400}" * (step % every == 0) for step in range(10, 401, 10)]
+    assert sweep(positions, [1, 2]) == [40, 10 if every == 100 else 40]
+
+
 def test_a_value_belongs_to_the_step_before_it_however_many_lines_come_at_once() -> None:
     lines = [line for step in range(1, 1000) for line in (f"step={step}", f"other=1 loss={-step}")]
     assert rungs_of(lines) == tuple((rung, -(3**rung)) for rung in range(7))

@@ -18,6 +18,7 @@ from depalma.master.state.snapshot.pieces import AnyPiece, JobsPiece, StatePiece
 from depalma.master.state.steps import at_once
 from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.output.ranking import standing
+from depalma.model.output.reported_values import packed_values
 from tests.unit.state.conftest import stopping
 
 
@@ -62,6 +63,27 @@ def test_a_marked_task_ends_as_pruned_and_never_runs_again(bench: Any, end: str)
     archived = record.pack(at_once(record.take(job)))
     assert record.view(archived).tasks == job.counts()
     assert record.use(archived).succeeded == 2
+
+
+def test_the_first_trial_that_succeeds_without_the_name_fails_the_job(bench: Any) -> None:
+    bench.host(slots=3)
+    job = bench.submit(4, prune="-acc", retries=2)
+    bench.assign(*((job.id, index, 1) for index in range(3)))
+    bench.finish((job.id, 2, 1), outcome="failed")
+    bench.finish((job.id, 0, 1), values=packed_values({"val_acc": 1.0}, {}))
+    assert job.cancelled
+    bench.finish((job.id, 1, 1), outcome="cancelled")
+    assert (job.state(), states(job)) == ("failed", ["failed", "cancelled", "cancelled", "cancelled"])
+    assert job.outcome(0).error.endswith("acc, which --prune names; reported: val_acc")
+    bench.check_snapshot()
+
+
+def test_a_trial_may_give_up_once_another_has_reported_the_name(bench: Any) -> None:
+    job = running(bench, prune="loss")
+    bench.finish((job.id, 0, 1), values=packed_values({"loss": None}, {}))
+    bench.check_snapshot()
+    bench.finish((job.id, 1, 1))
+    assert job.state() == "succeeded"
 
 
 def test_a_marked_task_that_ends_by_itself_has_succeeded(bench: Any) -> None:

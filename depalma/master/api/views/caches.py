@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import NamedTuple
 
 from aiohttp import web
@@ -19,6 +20,7 @@ from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.jobs import Job
 from depalma.master.state.queries.job_matches import JobMatches, JobSearch
 from depalma.master.state.queries.job_statistics import FailureGroups, JobFigures
+from depalma.master.state.queue.nested_jobs import lineage
 from depalma.master.state.steps import Steps, batches
 from depalma.model import Dependency, JobSpec
 from depalma.model.submission.sources import source_jobs
@@ -87,22 +89,22 @@ def _as_shown(one: Dependency) -> Dependency:
     return replace(one, job_name="", task=None if one.checkpoint and not (one.files or one.best) else one.task)
 
 
-class _Dependents:
-    """An index from each job to the jobs that depend on it. The state knows these only while they wait."""
+class _LaterJobs:
+    """An index from each job to the jobs for which `named_by` gives it. The state knows these only while they live."""
 
-    def __init__(self) -> None:
+    def __init__(self, named_by: Callable[[ClusterState, Job], Iterable[int]]) -> None:
+        self._named_by = named_by
         self._by_source: dict[int, set[int]] = {}
         self._next_job = 0  #: all jobs below it were read
 
     def of(self, state: ClusterState, source: int, most: int | None = _MAX_DEPENDENTS) -> Steps[tuple[int, ...]]:
-        """Returns the first jobs that depend on `source`, after indexing the jobs submitted since the last call."""
+        """Returns the first jobs that name `source`, after indexing the jobs submitted since the last call."""
         stop = state.next_job
         unread = range(self._next_job, stop)
         for batch in batches(unread if len(unread) < len(state.jobs) else list(state.jobs)):
             for job_id in batch:
                 if job_id in state.jobs and job_id < stop:
-                    spec = state.jobs[job_id].spec
-                    for named in source_jobs(spec.sources).union(one.job for one in spec.after):
+                    for named in self._named_by(state, state.jobs[job_id]):
                         self._by_source.setdefault(named, set()).add(job_id)
             yield
         self._next_job = max(self._next_job, stop)
@@ -119,7 +121,8 @@ class Caches:
         self._jobs: _Recent[int, JobCache] = _Recent(lambda cache: cache.figures.rows, _MAX_TASKS)
         self._archived: _Recent[JobSearch, _Archived] = _Recent(lambda each: each.size, _MAX_JOBS)
         self._changed: set[Key] = set()
-        self.dependents = _Dependents()
+        self.dependents = _LaterJobs(lambda _, job: source_jobs(job.spec.sources) | {one.job for one in job.spec.after})
+        self.children = _LaterJobs(lambda state, job: (above.id for above in islice(lineage(job, state.jobs), 1, 2)))
         self.unpacking = asyncio.Semaphore(2)  #: archives are read in threads that blobs need too
 
     def changed(self, keys: Collection[Key]) -> None:

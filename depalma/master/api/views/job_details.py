@@ -24,6 +24,7 @@ from depalma.master.scheduler.candidates import reduced_slots
 from depalma.master.state.jobs import Job
 from depalma.master.state.queries.progress import current_use, job_warnings, time_left_s, warned_tasks
 from depalma.master.state.queries.verdict import Verdict, is_fetching_data, repeated_returns, verdict_of
+from depalma.master.state.queue.nested_jobs import lineage
 from depalma.model import JobSpec, JobView, Payload
 from depalma.model.api.views import Asked, AskedOption
 from depalma.model.api.visibility import Audience, audience_of
@@ -50,6 +51,7 @@ _names_on_hosts: dict[str, tuple[str, ...]] = {}  #: by the digest of their arch
 async def with_details(api: Api, request: web.Request, job: Job, view: JobView) -> JobView:
     """Returns the view of a live or archived job with all its fields filled."""
     state, spec = api.state, job.spec
+    has_parent = any(above is not job for above in lineage(job, state.jobs))
     return replace(
         view,
         asked=_asked(spec, await input_names(api, spec.inputs)),
@@ -63,6 +65,8 @@ async def with_details(api: Api, request: web.Request, job: Job, view: JobView) 
         else "",
         after=dependencies_of(spec),
         dependents=await in_slices(request.app[CACHES].dependents.of(state, job.id)),
+        parent=f"{spec.parent.job}.{spec.parent.task}" if spec.parent and has_parent else "",
+        children=await in_slices(request.app[CACHES].children.of(state, job.id)),
     )
 
 

@@ -137,7 +137,7 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | L
         host.release(ref, attempt, job.request_of(attempt), at)
         recorded.append(ref)
         if report.rungs:  # It is too late to stop it, but the others are compared with it.
-            pruning.enter(job, report.task, report.rungs, has_succeeded=report.outcome == "succeeded")
+            pruning.enter(state, job, report.task, report.rungs, has_succeeded=report.outcome == "succeeded")
         if report.fault is not None and state.replays_before(5):  # Old rule: faults do not count.
             report = replace(report, fault=None)
         if attempt.stop_orders and (reason := job.stop_reason(report.task, "moved")):
@@ -157,8 +157,11 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | L
             if job.resumption is not None:
                 checkpoints.settle(job, report.task, SUCCEEDED)
             ended.append(ref)
+            if job.spec.prune:
+                yield from pruning.require_name(state, job, report.task, at)
             # Settling the job would fail the task too, but only after the event of its success.
-            words.append(FAILED if job.spec.outputs and state.require_outputs(job) else SUCCEEDED)
+            lacks_outputs = job.spec.outputs and state.require_outputs(job)
+            words.append(FAILED if lacks_outputs else job.states[report.task - job.first])
         else:
             if job.gangs and not state.replays_before(6):  # Old rule: each member checks its own outputs.
                 report = gang_files.with_earlier_loss(job, gang_files.check_outputs(job, report))

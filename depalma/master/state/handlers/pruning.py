@@ -11,9 +11,12 @@ from depalma.master.state.commands import Applied, LogCommandRejected, PruneTask
 from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.task_cancellation import tasks_problem
 from depalma.master.state.jobs import Job
+from depalma.master.state.queries.progress import task_values
 from depalma.master.state.steps import Steps, batches
 from depalma.master.state.stop_orders import order_to_stop
 from depalma.model.attempts.stop_order import StopOrder
+from depalma.model.output.reported_values import names_in
+from depalma.model.submission.best_tasks import reported
 from depalma.model.submission.pruning import Rungs
 
 _FELL_BEHIND = StopOrder("pruned", "it was not among the best third of the trials that had come as far", warn=True)
@@ -26,20 +29,38 @@ def reach_rungs(state: ClusterState, command: ReachRungs) -> Steps[Applied | Log
     if host is None:
         return LogCommandRejected("unknown_host", f"there is no host {command.host}")
     for ref, rungs in command.attempts:
-        if ref in host.attempts and enter(job := state.jobs[ref[0]], ref[1], rungs):
+        if ref in host.attempts and enter(state, job := state.jobs[ref[0]], ref[1], rungs):
             order_to_stop(state, job, [ref[1]], _FELL_BEHIND)
         yield
     return Applied(None, state.version)
 
 
-def enter(job: Job, index: int, rungs: Rungs, *, has_succeeded: bool = False) -> bool:
+def enter(state: ClusterState, job: Job, index: int, rungs: Rungs, *, has_succeeded: bool = False) -> bool:
     """Records the rungs of a task that is on a host, and returns whether it has fallen behind."""
     # How far a doomed trial gets depends on delays, so its further values would make the rule depend on them too.
     if not job.spec.prune or _is_doomed(job, index):
         return False
+    mixes = state.replays_before(8)  # Old rule: steps count also after a trial has reported progress.
     return job.ensure_resumption().ladder.enter(
-        index, rungs, highest_wins=job.spec.prune.startswith("-"), has_succeeded=has_succeeded
+        index, rungs, highest_wins=job.spec.prune.startswith("-"), has_succeeded=has_succeeded, mixes=mixes
     )
+
+
+def require_name(state: ClusterState, job: Job, index: int, at: float) -> Steps[None]:
+    """Fails a trial that has just succeeded, and cancels the others, if none has reported the name of `prune`.
+
+    A trial that gives up before its first report does no harm once another has shown that the name is right.
+    """
+    if job.cancelled or state.replays_before(8):  # Old rule: all trials run in full.
+        return
+    name, ladder = job.spec.prune.removeprefix("-"), job.ensure_resumption().ladder
+    names = names_in(task_values(None, job, index))
+    if name in names:
+        ladder.reached.setdefault(index, {})  # It may have reached no rung.
+    if not ladder.reached:
+        job.fail_succeeded(index, f"it has ended without reporting {name}, which --prune names; {reported(names)}", "")
+        job.exit_code_seen = job.exit_code_seen or 1  # Else the job would get that of a trial that is killed.
+        yield from state.cancel_in_steps(job, at, reason=f"has a --prune that task {job.id}.{index} has not reported")
 
 
 @handler

@@ -98,7 +98,8 @@ def command_of(spec: JobSpec) -> str:
 
 def job_reason(job: Job, quotes: Quotes = NO_QUOTES) -> str:
     """Returns in one line how a job failed or was cancelled; empty if it did not."""
-    if job.cancelled:
+    # A job that has failed for a mistake in its options has cancelled its other tasks itself.
+    if job.cancelled and not (job.cancel_reason and job.unmet_need is None and job.first_bad >= 0):
         if job.cancelled_by:
             by = f" by {job.cancelled_by}"
         elif job.cancel_reason:

@@ -115,6 +115,8 @@ export function Details({ job }) {
     "Exit code": FINAL.includes(job.state) && job.exit_code?.toString(),
     Needs: jobLinks(job.after ?? []),
     "Needed by": jobLinks((job.dependents ?? []).map((id) => ({ job: id }))),
+    Parent: job.parent && html`<a href=${href(`/tasks/${job.parent}`)}>Task ${job.parent}</a>`,
+    "Nested jobs": jobLinks((job.children ?? []).map((id) => ({ job: id }))),
     [job.tasks.total === 1 ? "Checkpoint" : "First task's checkpoint"]: checkpointFact(job),
     Data: hostedFact(job.kept_on_hosts ?? []),
     Tags: tags(job.tags),
