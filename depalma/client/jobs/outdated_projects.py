@@ -46,8 +46,8 @@ def _note(job: JobViewJson, task: int | None, project: ProjectJson, digest: str)
     """Names the local files that differ from the job's project snapshot, and how to run them; empty if none differ."""
     from depalma.client.project.edits import changed_files, local_root, script_directory  # Most jobs have no project.
 
-    root = local_root(project["name"])
-    if root is None or not (changed := (yield from changed_files(root, digest))):
+    root, is_partial = local_root(project["name"]), project.get("is_partial", False)
+    if root is None or not (changed := (yield from changed_files(root, digest, is_partial=is_partial))):
         return ""
     files = ", ".join(changed[:_NAMED_FILES]) + (", …" if changed[_NAMED_FILES:] else "")
     submitted = time.strftime("%Y-%m-%d %H:%M", time.localtime(job["submitted_at"]))

@@ -21,17 +21,20 @@ def local_root(name: str) -> Path | None:
     return next((path for path in (here, *here.parents, here / name) if path.name == name and path.is_dir()), None)
 
 
-def changed_files(root: Path, digest: str) -> ApiCall[list[str]]:
+def changed_files(root: Path, digest: str, *, is_partial: bool = False) -> ApiCall[list[str]]:
     """Returns the edited and deleted files, and then the new ones. Errors: DepalmaError, OSError.
 
-    Only the snapshot's index is downloaded, and the cache of hashes spares unchanged files.
+    Of a snapshot that `is_partial`, only its own files count. Only the snapshot's index is downloaded, and the cache of
+    hashes spares unchanged files.
     """
     packer = TreePacker(root, "snapshot")
     for found in ProjectSnapshot(root).files:
         packer.add(found)
     tree = yield from open_index(digest)
     then, now = _contents(member.entry for member in tree.members()), _contents(packer.entries())
-    return [name for name in then if then[name] != now.get(name)] + sorted(now.keys() - then.keys())
+    return [name for name in then if then[name] != now.get(name)] + (
+        [] if is_partial else sorted(now.keys() - then.keys())
+    )
 
 
 def script_directory(root: Path, start: str, command_line: str) -> str:
