@@ -183,7 +183,7 @@ class LeaderQueries:
             scratch = self._staging.ended(attempt.ref)
             if ask.stream == LIVE_INDEX and not os.path.lexists(scratch):  # A function has only returned a value.
                 return Output(ask.request, _NO_FILES, len(_NO_FILES), ended=False)
-            return self._read_live_files(ask, str(scratch), attempt.job.spec.outputs)
+            return self._read_live_files(ask, str(scratch), attempt.outputs)
 
         self._read_files(read, lambda answer: self._send(answer if attempt.awaits_room else ask_again))
 
@@ -194,7 +194,7 @@ class LeaderQueries:
             if attempt is None:
                 self._send_saved(ask)
             else:
-                scratch, globs = self._runner.scratch_of(attempt), attempt.job.spec.outputs
+                scratch, globs = self._runner.scratch_of(attempt), attempt.outputs
                 self._read_files(partial(self._read_live_files, ask, scratch, globs), then)
             return
         ended = attempt is None

@@ -310,7 +310,7 @@ class Runner:
         was_not_started = code in (126, 127) and end.error and not (has_run or is_sealed_out)
         fault = Fault(faults.NOT_STARTED) if was_not_started else None
         directory = self.scratch_meter.report(ref, left_files=end.left_files, in_submit_dir=end.in_submit_dir)
-        command.attempt.loss = printable(end.loss or cut_outputs_error(end.cut_files, command.attempt.job.spec.outputs))
+        command.attempt.loss = printable(end.loss or cut_outputs_error(end.cut_files, command.attempt.outputs))
         if end.left_running and outcome == "succeeded" and not command.attempt.loss:  # It is a fact for `show`.
             note = printable(f"processes that it left running were killed: {', '.join(end.left_running[:5])}")
             error = f"{note}; {error}" if error else note

@@ -3,6 +3,9 @@
 from collections.abc import Iterator
 from typing import Any, Literal, NamedTuple
 
+from msgspec import Struct
+from msgspec.structs import astuple
+
 #: How users write a value. `whole` is a whole number, and `counts` are entries such as `licence=2`.
 Kind = Literal["switch", "text", "texts", "whole", "wholes", "number", "size", "duration", "moment", "counts"]
 #: The sections of the help, in their order, with their titles.
@@ -16,7 +19,7 @@ GROUPS = {
 class Option(NamedTuple):
     """One row of the table of options. A row without a `kind` only describes a field that users do not set directly.
 
-    If several options fill one field, the first of them has its `seen_by` and `compared`.
+    If several options fill one field, the first of them has its `seen_by`, `compared` and `braces`.
     """
 
     usage: str = ""  #: the flags and the name of their value, as in `-j --max-running N`; empty = only in Python
@@ -43,6 +46,9 @@ class Option(NamedTuple):
     #: How `--reuse` compares it. `never` is for what says who runs a task, when, where and with what resources, and not
     #: what it computes. `by_contents` counts what it brings to each task, which leader/reuse/given.py finds out.
     compared: Literal["by_value", "by_contents", "never"] = "by_value"
+    #: What becomes of `{}` and `{column}` in a map (submission/cells.py). `own` is for an option whose field does not
+    #: hold what was typed, or which has rules of its own.
+    braces: Literal["refused", "filled", "own"] = "refused"
     field: str = ""  #: filled in by `options_of`, as is `default`
     default: Any = None
 
@@ -62,3 +68,15 @@ def options_of(defaults: object) -> Iterator[Option]:
         for option in getattr(annotation, "__metadata__", ()):
             keyword = option.keyword or field.removesuffix("_bytes")
             yield option._replace(field=field, keyword=keyword, default=getattr(defaults, field))
+
+
+def parts_of(value: object) -> Iterator[object]:
+    """Yields the texts and numbers within the value of a field."""
+    if isinstance(value, dict):
+        yield from value
+        yield from parts_of(tuple(value.values()))
+    elif isinstance(value, tuple | Struct):
+        for part in value if isinstance(value, tuple) else astuple(value):
+            yield from parts_of(part)
+    else:
+        yield value

@@ -193,8 +193,8 @@ class Committer(AttemptListener):
             files = survey.files
             if checkpoint.origin == INTERVAL:
                 await self._check_closed(attempt, directory)
-            if spec.image and spec.outputs and not has_ended:
-                await asyncio.to_thread(_check_no_output_in_image, directory.scratch, spec.outputs)
+            if spec.image and attempt.outputs and not has_ended:
+                await asyncio.to_thread(_check_no_output_in_image, directory.scratch, attempt.outputs)
             # Every member of a gang has to commit, even if one of them writes the state of all.
             is_empty = not files and spec.hosts > 1 and has_ended
             if not (files or is_empty or attempt.follows_rank_0 or (attempt.argument.gang and not spec.hosts)):
@@ -202,7 +202,7 @@ class Committer(AttemptListener):
             checkpoint = replace(checkpoint, values=self._progress.values_of(attempt), is_empty=is_empty)
             try:
                 outputs = await asyncio.to_thread(
-                    self._staging.outputs_so_far, ref, directory.scratch, spec.outputs, directory.name
+                    self._staging.outputs_so_far, ref, directory.scratch, attempt.outputs, directory.name
                 )
                 if is_gone or (attempt.follows_rank_0 and not (files or outputs)):
                     await self._store.store(attempt, checkpoint, None if is_for_rank_0 else ())

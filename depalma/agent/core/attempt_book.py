@@ -92,8 +92,8 @@ class AttemptBook:
         directory = report.directory if report.directory is not None and report.directory.is_due else None
         # `keep` is looked at only now, since it can be set late, and must not change where and how a task starts.
         is_done = report.outcome in DONE_STATES
-        stores_left = is_done and attempt.job.spec.keep and not attempt.job.spec.outputs and directory is not None
-        outputs = attempt.job.spec.outputs if is_done else ()
+        stores_left = is_done and attempt.job.spec.keep and not attempt.outputs and directory is not None
+        outputs = attempt.outputs if is_done else ()
         blames = outcomes.may_be_neighbours_fault(attempt, report)
         checks_reads = report.outcome == "succeeded" and bool(attempt.argument.stamps)
         if not (result.digest or outputs or due or directory or attempt.exit_version or blames or checks_reads):
@@ -105,7 +105,7 @@ class AttemptBook:
         durable = attempt.job.spec.durable or report.outcome != "succeeded"  # an exception cannot be computed again
         # After a planned move, the next attempt writes the outputs anew. A machine that shuts down is no such move.
         is_superseded = report.outcome == "moved" and attempt.job.spec.restartable and not agent_stops
-        named = () if is_superseded else attempt.job.spec.outputs
+        named = () if is_superseded else attempt.outputs
         commits = bool(attempt.exit_version)
         may_lack = bool(attempt.job.spec.gang) or report.outcome in CUT_SHORT_STATES
         self._actions.append(

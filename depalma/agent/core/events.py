@@ -218,6 +218,7 @@ class OutlivingCommand(Struct, frozen=True):
     ports: dict[str, int] = {}
     warnings: dict[str, str] = {}
     limit_code: str = ""
+    outputs: tuple[str, ...] = ()
 
     @property
     def ref(self) -> AttemptRef:
@@ -364,6 +365,7 @@ class LocalAttempt:
         "neighbours_fault",
         "notice",
         "outliving",
+        "outputs",
         "polls",
         "ports",
         "preparation",
@@ -404,6 +406,7 @@ class LocalAttempt:
         self.grace_s: float = job.spec.grace_s  #: between SIGTERM and SIGKILL
         self.was_used = False  #: a user has sent it something since agent/idle_tasks.py last looked
         self.idle_in_gang_s: float | None = None  #: for its samples, if it is to end only when its whole gang is idle
+        self.outputs = job.spec.outputs  #: those of a map get the task's values when its command is started
         self.ports: dict[str, int] = {}  #: by name, once they are chosen
         self.preparation = ""  #: the initializer or `setup` that its worker runs for it now
         self.polls = False  #: it has asked `should_stop()`

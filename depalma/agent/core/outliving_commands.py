@@ -34,6 +34,7 @@ def describe(executor: SlotExecutor, template: JobTemplate) -> OutlivingCommand:
         polls=attempt.polls,
         notice=attempt.notice,
         ports=attempt.ports,
+        outputs=attempt.outputs,
         warnings=dict(attempt.warnings),
     )
 
@@ -46,6 +47,7 @@ def restore(command: OutlivingCommand, job: LocalJob, executors: SlotExecutors, 
     attempt.forced_outcome, attempt.reason = command.forced_outcome, command.reason
     attempt.polls, attempt.notice, attempt.limit_code = command.polls, command.notice, command.limit_code
     attempt.ports, attempt.warnings = command.ports, dict(command.warnings)
+    attempt.outputs = command.outputs or attempt.outputs
     executor = executors.adopt(attempt, command.slot)
     executor.head_since_s = command.since_s
     for reason in command.suspended:

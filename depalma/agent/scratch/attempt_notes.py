@@ -25,7 +25,7 @@ class AttemptNotes(AttemptListener):
             user = attempt.job.template.proven_user
             place = scratch.removeprefix(f"{self._runner.directories.of(user).scratch}/")
             try:
-                self._staging.note_named(attempt.ref, attempt.job.spec.outputs)
+                self._staging.note_named(attempt.ref, attempt.outputs)
                 self._runner.interrupted.note(attempt.ref, place, user)
             except OSError as error:
                 log.warning("the files of attempt %s would not outlive this agent: %s", name_of(attempt.ref), error)

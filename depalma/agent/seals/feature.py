@@ -28,6 +28,7 @@ from depalma.agent.seals.stamps import Stamper
 from depalma.errors import DepalmaError
 from depalma.model import AttemptRef
 from depalma.model.protocols.agents import Assignment, JobTemplate
+from depalma.model.submission.cells import fills_options, own_variable
 from depalma.model.submission.reads import read_paths, reads_problem, stamps_bytes
 
 #: Below the directory of its plan, a worker unpacks modules, moves the files of its calls, and stores their results.
@@ -82,18 +83,25 @@ class SealFeature(Feature):
         readable.append(f"{root}/people/{plan.user}/given" if plan.user else f"{root}/blobs/cache")
         if not is_in_image:
             readable += (*self._software, str(runtime_directory(root)), str(EnvironmentDirectory(root, plan.user).own))
-        # A function brings the modules that its caller has found there.
-        names = ("LD_LIBRARY_PATH",) if plan.job.is_function else ("LD_LIBRARY_PATH", "PYTHONPATH")
-        entries = (entry for name in names for entry in plan.variables.submitted.get(name, "").split(":"))
-        return Seal(plan.scratch, writable, readable, searched=list(filter(os.path.isabs, entries)))
+        return Seal(plan.scratch, writable, readable)
 
     def _sealed(self, plan: LaunchPlan, seal: Seal | None, process: Process) -> Process:
         """Returns a process with its seal and the paths of `--reads`, which an image shows also without a seal."""
         given = process.attempt.argument if process.attempt and not plan.job.is_function else None
-        argument = read_argument(given, self._root / "blobs" / "cache") if given and plan.spec.reads else None
+        fills = fills_options(plan.spec)
+        argument = (
+            read_argument(given, self._root / "blobs" / "cache") if given and (plan.spec.reads or fills) else None
+        )
         paths = read_paths(plan.spec, argument)
         reads = [os.fsdecode(one.path) for one in paths if one.path.startswith(b"/") and not one.is_python]
         reads += (target for one in paths for target in plan.job.link_targets.get(one, ()))
+        if seal is not None:
+            # A function brings the modules that its caller has found there.
+            names = ("LD_LIBRARY_PATH",) if plan.job.is_function else ("LD_LIBRARY_PATH", "PYTHONPATH")
+            searched = ":".join(plan.variables.submitted.get(name, "") for name in names)
+            if fills and argument is not None:
+                searched = own_variable(plan.spec, "", searched, argument.decode(errors="surrogateescape"))
+            seal = seal._replace(searched=list(filter(os.path.isabs, searched.split(":"))))
         if seal is not None and plan.interpreter != sys.executable:
             seal = seal._replace(python=plan.interpreter)
         return process._replace(seal=seal, reads=reads)

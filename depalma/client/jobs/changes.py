@@ -67,6 +67,8 @@ def submit_like(stream: ResultStream, earlier: int | str, options: Mapping[str, 
     job, task = (yield from find_task(earlier)) if isinstance(earlier, str) else (earlier, None)
     options = specs.rereadable(options)
     changes = as_changes(specs.fields(options)) | fields
+    if options.get("reuse") is None:  # A copy with `no_reuse` is sealed only if its job was.
+        changes.pop("reuse", None)
     yield from storage_routes.spare([job])
     if "after" in changes:
         changes["after"] = yield from with_ids(changes["after"])

@@ -108,6 +108,8 @@ def changes_of(ctx: click.Context, job: JobViewJson, command: Command | None, *,
         del changes["kind"], changes["argv"]
     if not options["name"] and (command is None or changes["name"] == command.name):
         del changes["name"]  # The master keeps a name that was chosen, and replaces a default one.
+    if not options["reuse"]:  # A copy with --no-reuse is sealed only if its job was.
+        changes.pop("reuse", None)
     if options["in_scratch"]:
         changes["cwd"] = ""
     if earlier.image is not None and changes.get("image") == msgspec.to_builtins(earlier.image):

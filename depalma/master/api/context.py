@@ -17,6 +17,7 @@ from depalma.master.api.auth import Authentication
 from depalma.master.api.body_budget import BodyBudget
 from depalma.master.api.caller import CALLER, SERVED, Caller
 from depalma.master.api.code_names import CodeNames
+from depalma.master.api.filled_options import with_option_places
 from depalma.master.api.job_data import with_data_versions
 from depalma.master.api.permissions import logins_of, permitted
 from depalma.master.api.problems import Problem
@@ -202,7 +203,7 @@ class Api:
         """Returns a log command with its names and data sets as the state will have them, if quotas allow it."""
         command = await as_stored(command, self.state)
         await admit_work(self, command)
-        return await with_data_versions(self, command)
+        return await with_option_places(self.services.blobs, await with_data_versions(self, command))
 
     async def _propose(self, command: AnyLogCommand) -> Applied:
         """Checks the caller's permission for a log command, and commits it together with its origin."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from depalma.common.event_loop import in_slices
 from depalma.master.api.context import Api, now
+from depalma.master.api.filled_options import with_option_places
 from depalma.master.api.job_data import with_data_versions
 from depalma.master.api.problems import Problem
 from depalma.master.leader.reuse.differences import Explainer
@@ -28,6 +29,7 @@ async def forecasts(api: Api, specs: tuple[JobSpec, ...]) -> list[ReuseForecast]
     """Checks prepared specs as their submission would, and returns what would be reused. Errors: Problem."""
     await api.services.barrier()
     graph = await with_data_versions(api, await as_stored(SubmitGraph("", specs, now()), api.state))
+    graph = await with_option_places(api.services.blobs, graph)
     await api.state_at_rest()
     graph = api.permitted(graph)
     assert isinstance(graph, SubmitGraph)

@@ -6,12 +6,9 @@ The state checks every spec again when it applies it; checking here keeps refuse
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
 from operator import attrgetter
 
 import msgspec
-from msgspec import Struct
-from msgspec.structs import astuple
 
 from depalma import items
 from depalma.master.api.caller import CALLER
@@ -25,6 +22,7 @@ from depalma.model.data.digests import is_chunked
 from depalma.model.data.job_paths import SlurmScript
 from depalma.model.data.path_claims import claims_problem
 from depalma.model.jobs import Script, script_of
+from depalma.model.options import parts_of
 from depalma.model.software.function_names import check_module_names
 from depalma.model.submission.arrays import MAX_HOSTS
 from depalma.model.submission.mail import checked_types, recipients_of
@@ -237,7 +235,7 @@ def _check_options(spec: JobSpec) -> None:
 
 def _check(field: str, value: object) -> None:
     """Errors: ValueError."""
-    parts = list(_parts(value))
+    parts = list(parts_of(value))
     texts = [part for part in parts if isinstance(part, str)]
     if len(joined := "".join(texts)) > _MOST_CHARACTERS or "\0" in joined:
         raise ValueError(f"allowed: at most {_MOST_CHARACTERS} characters together, no NUL")
@@ -268,15 +266,3 @@ def _check_script(script: Script) -> None:
         raise ValueError("allowed: the name of a file, and a place below the project with no '..', '.' or empty part")
     if script.path[:1] not in ("", "/"):
         raise ValueError("allowed: an absolute path, or none")
-
-
-def _parts(value: object) -> Iterator[object]:
-    """Yields the texts and numbers within a value."""
-    if isinstance(value, dict):
-        yield from value
-        yield from _parts(tuple(value.values()))
-    elif isinstance(value, tuple | Struct):
-        for part in value if isinstance(value, tuple) else astuple(value):
-            yield from _parts(part)
-    else:
-        yield value

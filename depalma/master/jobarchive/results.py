@@ -67,7 +67,10 @@ _results = msgspec.msgpack.Decoder(JobResults)
 def results_of(job: Job, packed_tasks: list[bytes]) -> JobResults:
     """Returns the results of a job, given its `packed` batches of tasks."""
     spec = job.spec
-    command = JobSpec(kind=spec.kind, argv=spec.argv, line=spec.line, script=bool(spec.script), columns=spec.columns)
+    command = JobSpec(
+        kind=spec.kind, argv=spec.argv, line=spec.line, script=bool(spec.script), columns=spec.columns,
+        option_places=spec.option_places,
+    )  # fmt: skip
     return JobResults(
         spec.name, spec.user, job.submitted_by, spec.kind, job.first, has_stored_values(job), packed(command),
         packed_tasks, spec.readers, job.finished_at,

@@ -74,17 +74,18 @@ class Template:
     def __init__(self, words: Sequence[str], columns: Columns, *, is_line: bool = False) -> None:
         """Parses the words of a command, or its one shell line. `{}` is appended if it has no replacement string."""
         self._is_line = is_line
+        #: The replacement strings of the command, as `places_in` gives them.
+        self.places = {typed: place for word in words for typed, place in places_in(word, columns).items()}
         words = [word if columns.literal_braces else with_positions(word, columns.names) for word in words]
         if not columns.literal_braces and (found := _UNSUPPORTED.search(" ".join(words))):
             raise TemplateError(f"{found[0]}: Perl expressions and those of --plus are not supported ({_AS_THEY_ARE})")
-        if not any(_replacements(word, columns) for word in words):
+        if not self.places:
+            self.places = places_in("{}", columns)
             if is_line and _ends_in_document(words[0]):
                 raise TemplateError("the command ends with a here-document, so write {} where the values are to go")
             words = [words[0] + " {}"] if is_line else [*words, "{}"]
         self._words = [self._parsed(word, columns) for word in words]
         self._used = {place.match[0]: place.match for places, _ in self._words for place in places}
-        #: The replacement strings of the command, with positions in place of names.
-        self.places = list(self._used.values())
         #: Whether a task needs the number of its row.
         self.is_numbered = "{#}" in self._used
 
@@ -107,10 +108,15 @@ class Template:
         """Returns the words of a task whose command is no shell line. `slot` is the value of `{%}`."""
         return self._filled(lambda match: [slot] if match[0] == "{%}" else _values(match, row, number).values())
 
-    def line(self, row: Row, number: int) -> tuple[str, dict[str, str]]:
-        """Returns the shell line of a task, and the variables to which that refers."""
-        line = self._joined(lambda place: _reference(_values(place.match, row, number), place))
-        return line, self.variables(row, number)
+    def line(self, row: Row, number: int, *, hides_columns: bool = False) -> tuple[str, dict[str, str]]:
+        """Returns the shell line of a task, and the variables to which that refers.
+
+        With `hides_columns`, the variables are numbered as the line uses them, and not by the positions of columns.
+        """
+        variables = self.variables(row, number)
+        names = {name: f"_value{at}" if hides_columns else name for at, name in enumerate(variables, 1)}
+        line = self._joined(lambda place: _reference(map(names.__getitem__, _values(place.match, row, number)), place))
+        return line, {names[name]: value for name, value in variables.items()}
 
     def shown(self, row: Row, number: int) -> str:
         """Returns a shell line for display that does what the task of a row does, with the values written out."""
@@ -170,6 +176,29 @@ def count_places(text: str, columns: Columns) -> int:
     return len(_replacements(text if columns.literal_braces else with_positions(text, columns.names), columns))
 
 
+def places_in(text: str, columns: Columns) -> dict[str, re.Match[str]]:
+    """Returns the replacement strings of a text as they were typed, each with its form by position."""
+    places = {}
+    if "{" in text and not columns.literal_braces and (named := _named(columns.names)):
+        for typed in named.finditer(text):
+            places[typed[0]] = _replacements(with_positions(typed[0], columns.names), columns)[0]
+        text = named.sub(" ", text)
+    return places | {match[0]: match for match in _replacements(text, columns)}
+
+
+def with_values(text: str, columns: Columns, row: Row, escape: Callable[[str], str] = str) -> str:
+    """Returns a text with a row's values in place of those strings that `places_in` finds."""
+    text = with_positions(text, columns.names)
+    for match in reversed(_replacements(text, columns)):
+        text = text[: match.start()] + escape(" ".join(values_at(match, row, 0))) + text[match.end() :]
+    return text
+
+
+def values_at(place: re.Match[str], row: Row, number: int) -> list[str]:
+    """Returns the values of a replacement string, which has its form by position."""
+    return list(_values(place, row, number).values())
+
+
 def _replacements(word: str, columns: Columns) -> list[re.Match[str]]:
     """Returns the replacement strings in a word. A count in a regular expression, as in `[0-9]{4}`, is none."""
     return [
@@ -222,16 +251,15 @@ def _ends_in_document(line: str) -> bool:
 
 def with_positions(text: str, headings: Sequence[str]) -> str:
     """Returns a text with `{2}` in place of `{lr}`, and `{2.}` of `{lr.}`, if `lr` is the second heading."""
-    return _with_positions(text, tuple(headings)) if headings and "{" in text else text
+    named = _named(tuple(headings)) if "{" in text else None
+    return named.sub(lambda match: f"{{{headings.index(match[1]) + 1}{match[2]}}}", text) if named else text
 
 
-@lru_cache(maxsize=256)
-def _with_positions(text: str, headings: tuple[str, ...]) -> str:
+@lru_cache(maxsize=64)
+def _named(headings: tuple[str, ...]) -> re.Pattern[str] | None:
+    """Returns the pattern of the replacement strings that have one of these headings; None if there are none."""
     names = "|".join(re.escape(heading) for heading in headings if heading)
-    if not names:
-        return text
-    pattern = rf"(?<!\$)\{{({names})(|\.|//|/\.|/)\}}"
-    return re.sub(pattern, lambda match: f"{{{headings.index(match[1]) + 1}{match[2]}}}", text)
+    return re.compile(rf"(?<!\$)\{{({names})(|\.|//|/\.|/)\}}") if names else None
 
 
 def texts_in_braces(text: str) -> list[str]:

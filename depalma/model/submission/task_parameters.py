@@ -19,13 +19,14 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from depalma.model.jobs import Columns, JobSpec
+from depalma.model.submission.cells import cells_of_options
 from depalma.model.submission.map_rows import ENTRY, NamedRow, entries_in, row_in
 from depalma.model.submission.map_template import Template, TemplateError, count_places
 from depalma.model.submission.typed_commands import ONE_VALUE, template_of, typed_words
 
 #: The name of a task's only value, if nothing else names it. Several such values are `_1`, `_2` and so on.
 UNNAMED = "argument"
-#: Stands before the name of a column that the command does not use. It tells tasks apart, but has not run.
+#: Stands before the name of a column that neither command nor option uses. It tells tasks apart, but has not run.
 _UNUSED = "unused."
 #: The value of an option that has none.
 SWITCHED_ON = "true"
@@ -165,6 +166,8 @@ def _of_command(spec: JobSpec, argument: str) -> tuple[list[_Parameter], list[_P
             variables.pop("_seq", None)
     may_use_any = is_named or not referred or (is_cut and any(variable.startswith("_last") for variable in referred))
     unused = set() if may_use_any else set(columns) - {_column_of(variable, width) for variable in referred}
+    if unused and spec.option_places:
+        unused -= {f"_{position + 1}" for position in cells_of_options(spec)}
 
     def of_column(column: str, name: str) -> _Parameter:
         """Returns a column of the map as the parameter `name`, marked as unused if the command ignores it."""

@@ -41,7 +41,7 @@ def argv_of(
         return [*shell, "-c", _as_run(spec, start + spec.line)]
     # The values become variables, and the line keeps no argument: a file that it sources would take that for its own.
     refuse_own_arguments(spec.line)
-    line, variables = template_of(spec).line(row, number or index + 1)
+    line, variables = template_of(spec).line(row, number or index + 1, hides_columns=spec.reuse)
     exports = " ".join(f'{name}="${{{place}}}"' for place, name in enumerate(variables, 1))
     preamble = f"export {exports}; shift {len(variables)}; " if variables else ""
     return [*shell, "-c", _as_run(spec, preamble + start + line), "sh", *variables.values()]

@@ -14,6 +14,7 @@ from depalma.master.leader.context import LeaderContext
 from depalma.master.leader.reuse.contents import Contents
 from depalma.master.leader.reuse.given import Given
 from depalma.master.leader.reuse.index import KeyIndex
+from depalma.master.leader.reuse.numbering import Numbering
 from depalma.master.leader.reuse.stamps import stamps_of
 from depalma.master.state.commands import ReuseTasks
 from depalma.master.state.handlers.reuse import has_reusable_result
@@ -53,6 +54,10 @@ class Comparer:
     def given_to(self, jobs: Mapping[int, Job], job: Job) -> Given:
         return Given(self._context, self.contents, jobs, job)
 
+    def numbering_of(self, jobs: Mapping[int, Job], job: Job) -> Numbering:
+        earlier = self._context.state.jobs
+        return Numbering(self.given_to(jobs, job), earlier, partial(self.given_to, earlier))
+
     def forget(self, job: Job) -> None:
         """Notes that the state has dropped a job. The index is made anew when half of it may be of such jobs."""
         self._forgotten += job.total
@@ -72,22 +77,23 @@ class Comparer:
                 raise
             return index
 
-    def remember(self, command: ReuseTasks) -> None:
+    def remember(self, job: Job, command: ReuseTasks) -> None:
         """Adds the keys of a log command that has been applied."""
         if self._index is not None:
             for task, key in zip(command.indices, batched(command.keys, KEY_BYTES, strict=True), strict=True):
-                self._index.add(bytes(key), (command.job, task))
+                self._index.add(bytes(key), job, task)
 
-    async def compare(self, given: Given, tasks: list[int]) -> ReuseTasks:
+    async def compare(self, numbering: Numbering, tasks: list[int]) -> ReuseTasks:
         """Returns the log command for some `due_tasks`. Errors: contents.UNREADABLE, NoMajority."""
+        given = numbering.given
         job, index, slices = given.job, await self.index(), Slices()
         given.new_stamps = await self._stamps(given, tasks) if stamps_bytes(job.spec) else {}
         keys: list[bytes] = []
         equal: list[tuple[int, int, int]] = []
         for gang in batched(tasks, job.request.gang or 1, strict=True):
-            keys += [await given.new_key(task, partial(index.is_taken, job=job.id)) for task in gang]
+            keys += [await numbering.new_key(task, index) for task in gang]
             # Members that have run together are reused together. The first one's key says that it is the first.
-            for earlier, first in index.find(self._context.state.jobs, keys[-len(gang)]):
+            for earlier, first in () if job.spec.no_reuse else index.find(self._context.state.jobs, keys[-len(gang)]):
                 members = [(earlier, first + rank) for rank in range(len(gang))]
                 if await self._are_stored(zip(members, keys[-len(gang) :], strict=True)):
                     equal += ((task, *member) for task, member in zip(gang, members, strict=True))

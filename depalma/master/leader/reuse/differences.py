@@ -15,7 +15,7 @@ from depalma.master.state.task_states import SUCCEEDED
 from depalma.model.submission.reuse import ReuseForecast
 from depalma.model.text.amounts import counted
 
-#: Earlier jobs of the same name that are searched for a task with the same argument.
+#: Earlier jobs of the same name that are searched for a task with the same name or argument.
 _EARLIER_JOBS = 5
 #: Of a larger job, only so many tasks are explained.
 _MOST_TASKS = 20_000
@@ -46,6 +46,7 @@ class Explainer:
     def __init__(self, comparer: Comparer, jobs: Mapping[int, Job], earlier: Iterable[Job], job: Job) -> None:
         """`earlier` has the jobs of the state, the newest first."""
         self._comparer = comparer
+        self._jobs = jobs
         self._job = job
         self._given = comparer.given_to(jobs, job)
         who = job.spec.name, job.spec.user, job.submitted_by
@@ -68,7 +69,9 @@ class Explainer:
             lines.append(f"{self._subject(keys.reused)} reused from {jobs}.")
         waiting = [one for one in indices if not keys.has_key(one - job.first) and job.outcome(one) is None]
         try:
-            lines += await self._lines_of_running(running)
+            repeated = await self._repeated(running) if job.spec.no_reuse else {}
+            lines += await self._lines_of_repeated(repeated)
+            lines += await self._lines_of_running([index for index in running if index not in repeated])
             lines += [await self._line_of_waiting(len(waiting))] if waiting else []
         except UNREADABLE as error:
             lines.append(f"What differs cannot be said now: {error}")
@@ -112,8 +115,46 @@ class Explainer:
             await slices.pause_if_due()
         return [await self._line(cause, tasks, examples.get(cause)) for cause, tasks in groups.items()]
 
+    async def _repeated(self, indices: list[int]) -> dict[int, tuple[Job, int]]:
+        """Returns for the tasks of a job with `no_reuse` the earlier tasks whose results they would have taken."""
+        job, by_key, repeated, slices = self._job, await self._comparer.index(), {}, Slices()
+        assert job.keys is not None
+        for index in indices:
+            equal = by_key.find(self._jobs, job.keys.key_of(index - job.first))
+            if found := next((one for one in equal if one[0] < job.id), None):
+                repeated[index] = self._jobs[found[0]], found[1]
+            await slices.pause_if_due()
+        return repeated
+
+    async def _lines_of_repeated(self, repeated: Mapping[int, tuple[Job, int]]) -> list[str]:
+        """Says whether tasks that were computed anew have made the same as the earlier ones, or what differs."""
+        same: dict[str, list[int]] = {}
+        changed: list[tuple[int, int, Parts, Parts]] = []
+        slices = Slices()
+        for index, (earlier, other) in repeated.items():
+            origin, _ = earlier.origin_of(other) or (earlier.id, other)
+            finding = f"instead of being reused from job {origin}"
+            if self._job.states[index - self._job.first] == SUCCEEDED:
+                now = await self._given.made_by(index)
+                before = await self._comparer.given_to(self._jobs, earlier).made_by(other)
+                if _differing(now, before):
+                    changed.append((index, origin, now, before))
+                    continue
+                finding = f"all results are the same as in job {origin}" if now else "there is no file to compare"
+                finding = f"and {finding}"
+            same.setdefault(finding, []).append(index)
+            await slices.pause_if_due()
+        lines = [f"{self._subject(len(tasks))} computed anew, {finding}." for finding, tasks in same.items()]
+        for index, origin, now, before in changed[:_NAMED]:
+            who = "It" if self._job.total == 1 else f"Task {self._job.id}.{index} ({await self._name_of(index)})"
+            changes = await self._changes(_differing(now, before), now, before)
+            lines.append(f"{who} differs from job {origin}, though it was given the same: {changes}.")
+        if others := [f"{self._job.id}.{index}" for index, *_ in changed[_NAMED:]]:
+            lines.append(f"The results of {counted(len(others), 'further task')} differ too: {_listed(others)}.")
+        return lines
+
     async def _counterpart(self, index: int) -> tuple[Given, int] | None:
-        """Returns the newest task that has succeeded with the same argument or index."""
+        """Returns the newest task that has succeeded with the same name, argument or index."""
         identity = await self._given.identity_of(index)
         for earlier in self._earlier:
             job = earlier.job
@@ -140,7 +181,7 @@ class Explainer:
         return f"{subject}: no earlier job {shown(job.spec.name)} has succeeded with the same argument or index."
 
     async def _name_of(self, index: int) -> str:
-        argument = await self._given.argument_of(index) if self._job.spec.kind == "command" else None
+        argument = (await self._given.identity_of(index))[0] if self._job.spec.kind == "command" else None
         return f"task {index}" if argument is None else shown(argument.decode(errors="replace")[:80])
 
     async def _changes(self, names: Sequence[str], now: Parts, before: Parts) -> str:

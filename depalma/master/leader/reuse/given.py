@@ -1,11 +1,10 @@
-"""Lists all that a task is given, part by part. Its key is the hash of these parts."""
+"""Lists all that a task is given, part by part. Its key is made of these parts."""
 
 from __future__ import annotations
 
 import hmac
 import os
-from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -29,11 +28,12 @@ from depalma.model.data.fingerprints import PREFIX_BYTES, fingerprint_in
 from depalma.model.data.module_origins import ORIGINS, Origins
 from depalma.model.jobs import OPTIONS, checkpoint_dependency, script_of
 from depalma.model.protocols.agents import JobOutput
+from depalma.model.submission.cells import given_values
+from depalma.model.submission.item_names import has_names, name_of
 from depalma.model.submission.reads import NO_STAMP, ReadPath, read_paths, split_stamps, stamps_bytes
 from depalma.model.submission.reuse import KEY_BYTES, hides_position
 from depalma.model.submission.slurm_arrays import ARRAY_TAG
 from depalma.model.submission.slurm_scripts import job_variables
-from depalma.model.submission.typed_commands import template_of
 
 _FLAGS = {option.field: option.flags[0] for option in OPTIONS.values() if option.flags}
 _NOT_BY_VALUE = {option.field for option in OPTIONS.values() if option.compared != "by_value"}
@@ -41,7 +41,7 @@ _NOT_BY_VALUE = {option.field for option in OPTIONS.values() if option.compared 
 _PART_OF_FIELD = {
     field: f"the option {_FLAGS.get(field, field)}" for field in JobSpec.__struct_fields__ if field not in _NOT_BY_VALUE
 }
-_PART_OF_FIELD |= dict.fromkeys(("kind", "argv", "line", "shell", "script", "columns"), "the command")
+_PART_OF_FIELD |= dict.fromkeys(("kind", "argv", "line", "shell", "script"), "the command")
 _PART_OF_FIELD |= dict.fromkeys(("function", "function_pickle", "python"), "the function")
 _PART_OF_FIELD["unreadable_stdin"] = "the standard input"  # An earlier task may have read an empty one.
 _PLAIN_JOB = JobSpec(kind="command")
@@ -86,22 +86,14 @@ class Given:
         self._shared_digest = b""
         self._tree: TreeIndex | None = None
         self._bundles: dict[str, Part] = {}
-        self._repeats: Counter[bytes] = Counter()
         self.new_stamps: dict[int, bytes] = {}  #: of the tasks that are being compared
 
-    async def new_key(self, index: int, is_taken: Callable[[bytes], bool]) -> bytes:
-        """Returns the key for a task that has none. `is_taken` tells those that other tasks of the job have.
-
-        Equal tasks of one job are numbered, so that a hundred random samples do not all become copies of the first.
-        """
+    async def digest_of(self, index: int) -> bytes:
+        """Returns the hash of all that a task is given. Its key is made of that (numbering.py)."""
         await self.shared()
         if any(stamp == NO_STAMP for _, stamp in await self._stamped_paths(index)):
             return os.urandom(KEY_BYTES)  # It may find the path on its own host, but nobody knows with what files.
-        digest = _part(_SEALED, self._shared_digest, _digest_of(await self.own(index))).digest
-        while True:
-            self._repeats[digest] += 1
-            if not is_taken(key := _part(digest, self._repeats[digest]).digest):
-                return key
+        return _part(_SEALED, self._shared_digest, _digest_of(await self.own(index))).digest
 
     async def shared(self) -> Parts:
         """Returns the parts that all tasks have."""
@@ -119,6 +111,8 @@ class Given:
         for field, name in _PART_OF_FIELD.items():
             if (value := getattr(spec, field)) != getattr(_PLAIN_JOB, field):
                 fields.setdefault(name, {})[field] = value
+        if spec.columns and spec.columns.literal_braces:
+            fields.setdefault("the command", {})["literal_braces"] = True
         if pickled := spec.function_pickle:
             head = await self._contents.head(pickled.digest, PREFIX_BYTES) if pickled.digest else pickled.inline
             fields["the function"]["function_pickle"] = fingerprint_in(head) or pickled
@@ -155,13 +149,11 @@ class Given:
     async def own(self, index: int) -> Parts:
         """Returns the parts in which a task differs from the others of its job."""
         job, spec = self.job, self.job.spec
-        parts = {"the argument": _part(await self.identity_of(index))}
+        parts = await self._of_argument(index)
         payload, place = job.argument_of(index)
-        if payload is not None and spec.kind == "function":
-            if code := attached_to(await self._context.blobs.attachments(payload), place).code:
-                parts["the modules of the argument"] = await self._modules(code[0])
-        elif payload is not None and template_of(spec).is_numbered:
-            parts["its number {#}"] = _part(index)
+        table = await self._context.blobs.attachments(payload) if payload and spec.kind == "function" else None
+        if table is not None and (code := attached_to(table, place).code):
+            parts["the modules of the argument"] = await self._modules(code[0])
         if spec.each_file and spec.each_file.tree and payload is not None:
             parts["its own files"] = await self._own_files(spec.each_file.tree, index)
         if sources := job.sources.of_task(index - job.first) if job.sources else ():
@@ -173,6 +165,20 @@ class Given:
         for path, stamp in await self._stamped_paths(index):
             parts[path.text] = _part(stamp)
         return parts
+
+    async def _of_argument(self, index: int) -> Parts:
+        """Returns the parts that a task's argument makes. Of a row, a command gets only what its texts name."""
+        spec, argument = self.job.spec, await self.argument_of(index)
+        if argument is None or spec.kind == "function":
+            return {"the argument": _part(await self.identity_of(index))}
+        values = given_values(spec, argument)
+        if values.get("{#}") == ["0"]:
+            values["{#}"] = [str((spec.indices[index] if spec.indices else index) + 1)]
+        parts = {f"the value of {typed}": _part(ascii(its)) for typed, its in values.items()}
+        return parts | {"its rank": _part(self._rank_of(index))}
+
+    def _rank_of(self, index: int) -> int:
+        return (index - self.job.first) % (self.job.request.gang or 1)
 
     async def paths_of(self, index: int) -> list[ReadPath]:
         """Returns the paths that a task reads in place."""
@@ -187,13 +193,15 @@ class Given:
         return [pair for pair in zip(await self.paths_of(index), split_stamps(stamps), strict=True) if pair[0].path]
 
     async def identity_of(self, index: int) -> tuple[bytes | None, int | None, int]:
-        """Returns a task's argument, its index unless it is not told that, and its rank in its gang."""
+        """Returns a task's name or argument, its index unless it is not told that, and its rank in its gang."""
         job = self.job
         told = None if hides_position(job.spec) else job.spec.indices[index] if job.spec.indices else index
         argument = await self.argument_of(index)
         if argument and job.spec.kind == "function":
             argument = fingerprint_in(argument) or argument
-        return argument, told, (index - job.first) % (job.request.gang or 1)
+        elif argument is not None and has_names(job.spec):
+            argument = name_of(job.spec, argument).encode()
+        return argument, told, self._rank_of(index)
 
     async def argument_of(self, index: int) -> bytes | None:
         payload, place = self.job.argument_of(index)
@@ -225,6 +233,18 @@ class Given:
             members = {}
         listing = listing_of_members((names.escaped(path), member) for path, member in members.items())
         return _part(listing)._replace(listing=listing)
+
+    async def made_by(self, index: int) -> Parts:
+        """Returns the parts that a task has produced, if it has succeeded. What a command prints is none of them."""
+        job, outcome = self.job, self.job.outcome(index)
+        parts: Parts = {}
+        if outcome and outcome.outputs:
+            parts["the files"] = await self._files([("", Stored(outcome.outputs.digest))])
+        if digests := job.resumption.digests_for(checkpoint_owner(job, index)) if job.resumption else ():
+            parts["the checkpoint"] = await self._files([("", Stored(one)) for one in digests])
+        if outcome and outcome.result and job.spec.kind == "function":
+            parts["the pickle of the returned value"] = _part(outcome.result)
+        return parts
 
     def _result(self, job_id: int, index: int) -> Payload | str:
         outcome = job.outcome(index) if (job := self._jobs.get(job_id)) else None

@@ -16,7 +16,11 @@ class KeyIndex:
 
     def __init__(self) -> None:
         self._tasks: dict[bytes, tuple[TaskId, ...]] = {}
+        self._computed_anew: set[bytes] = set()  #: the keys of tasks with `no_reuse`
         self.entries = 0
+
+    def __contains__(self, key: bytes) -> bool:
+        return key in self._tasks
 
     def add_jobs(self, jobs: Iterable[Job]) -> Steps[None]:
         for job in jobs:
@@ -24,12 +28,14 @@ class KeyIndex:
                 for positions in batches(range(job.total)):
                     for position in positions:
                         if key := job.keys.key_of(position):
-                            self.add(key, (job.id, job.first + position))
+                            self.add(key, job, job.first + position)
                     yield
             yield
 
-    def add(self, key: bytes, task: TaskId) -> None:
-        self._tasks[key] = (task, *self._tasks.get(key, ()))
+    def add(self, key: bytes, job: Job, index: int) -> None:
+        self._tasks[key] = ((job.id, index), *self._tasks.get(key, ()))
+        if job.spec.no_reuse:
+            self._computed_anew.add(key)
         self.entries += 1
 
     def is_taken(self, key: bytes, job: int) -> bool:
@@ -38,7 +44,12 @@ class KeyIndex:
 
     def find(self, jobs: Mapping[int, Job], key: bytes) -> Iterator[TaskId]:
         """Yields the tasks with this key whose results the state still names, the newest first."""
-        for job_id, index in self._tasks.get(key, ()):
+        tasks: Iterable[TaskId] = self._tasks.get(key, ())
+        if key in self._computed_anew:  # A later job may have taken the old result while the new one was computed.
+            tasks = sorted(
+                tasks, key=lambda one: (one[0] in jobs and jobs[one[0]].origin_of(one[1])) or one, reverse=True
+            )
+        for job_id, index in tasks:
             job = jobs.get(job_id)
             # Until some task of its job has an output, a task that has none may turn out to have failed.
             if job is None or (names_outputs(job) and not job.done.has_outputs):

@@ -14,7 +14,7 @@ from depalma.master.leader.agent_queries import AgentQueries
 from depalma.master.leader.context import LeaderContext
 from depalma.master.leader.reuse.comparison import Comparer, due_tasks
 from depalma.master.leader.reuse.contents import UNREADABLE
-from depalma.master.leader.reuse.given import Given
+from depalma.master.leader.reuse.numbering import Numbering
 from depalma.master.leader.reuse.stamps import NoHost
 from depalma.master.state.cluster_state import Changes
 from depalma.master.state.commands import ReuseTasks
@@ -74,26 +74,28 @@ class ReuseService:
     async def _compare_all(self, job_id: int) -> None:
         """Returns when a job has no queued task without a key. Errors: NoHost."""
         context, pauses_s, began_s = self._context, pauses(*_PAUSES_S), self._context.clock()
-        given = None
+        numbering = None
         while (job := context.state.jobs.get(job_id)) is not None and job.awaits_keys:
-            given = given if given and given.job is job else self.comparer.given_to(context.state.jobs, job)
+            if numbering is None or numbering.given.job is not job:
+                numbering = self.comparer.numbering_of(context.state.jobs, job)
             try:
-                command = await self._comparison(given, is_patient=context.clock() < began_s + _PATIENCE_S)
+                command = await self._comparison(numbering, is_patient=context.clock() < began_s + _PATIENCE_S)
                 await context.execute(command)
-                self.comparer.remember(command)
+                self.comparer.remember(job, command)
             except NoHost:
                 raise
             except (Rejected, NotLeader, OutcomeUnknown, NoMajority, *UNREADABLE) as error:
                 log.info("comparing job %d with earlier ones: %s", job_id, error)
-                given = None
+                numbering = None
                 await asyncio.sleep(next(pauses_s))
 
-    async def _comparison(self, given: Given, *, is_patient: bool) -> ReuseTasks:
-        tasks = due_tasks(given.job)
+    async def _comparison(self, numbering: Numbering, *, is_patient: bool) -> ReuseTasks:
+        job = numbering.given.job
+        tasks = due_tasks(job)
         try:
-            return await self.comparer.compare(given, tasks)
+            return await self.comparer.compare(numbering, tasks)
         except UNREADABLE as error:
             if is_patient or isinstance(error, NoHost):
                 raise
-            log.warning("tasks of job %d run, since what they are given cannot be read: %s", given.job.id, error)
-            return ReuseTasks(given.job.id, tuple(tasks), os.urandom(KEY_BYTES * len(tasks)), (), self._context.wall())
+            log.warning("tasks of job %d run, since what they are given cannot be read: %s", job.id, error)
+            return ReuseTasks(job.id, tuple(tasks), os.urandom(KEY_BYTES * len(tasks)), (), self._context.wall())

@@ -47,9 +47,9 @@ async def forecasts_of(
         except NoFiles as error:
             forecasts[job.id] = _without_reuse(job, f"It fails: {error}.")
             continue
-        given = comparer.given_to(jobs, job)
+        numbering = comparer.numbering_of(jobs, job)
         while not job.waits and (tasks := due_tasks(job)):
-            await in_slices(apply_comparison(jobs, job, await comparer.compare(given, tasks)))
+            await in_slices(apply_comparison(jobs, job, await comparer.compare(numbering, tasks)))
         if not (job.queued or job.open):
             job.end(0.0)
         forecasts[job.id] = await Explainer(comparer, jobs, earlier, job).forecast()
