@@ -182,7 +182,6 @@ def items_of(table: Table, texts: Texts, *, may_have_names: bool = True) -> Item
         raise BadItems("by: the tasks of an open job, of --halt and of a job over several hosts have only numbers")
     if texts.by:
         columns, rows = _grouped(columns, rows, texts, template)
-        template = Template(texts.words, columns, is_line=texts.is_line)
     in_task = _as_tasks_find_them(rows, columns, texts.own_inputs)
     is_named = may_have_names and len(rows) <= MAX_FILES
     by = texts.by or (item_names.default_by(columns, in_task) if is_named else "")
@@ -190,10 +189,7 @@ def items_of(table: Table, texts: Texts, *, may_have_names: bool = True) -> Item
 
 
 def _grouped(columns: Columns, rows: list[Row], texts: Texts, template: Template) -> tuple[Columns, list[Row]]:
-    """Returns one row for each value of `texts.by`. Errors: BadItems.
-
-    The columns in which the rows of a group differ are left out, so that no later job can take one for a task's value.
-    """
+    """Returns one row for each value of `texts.by`, with the cells in which groups agree. Errors: BadItems."""
     try:
         groups = item_names.groups_of(texts.by, columns, rows)
     except ValueError as error:
@@ -207,13 +203,9 @@ def _grouped(columns: Columns, rows: list[Row], texts: Texts, template: Template
         if positions & {0, place + 1, place - columns.count}:
             advice = "use only columns in which its rows agree, or gather them in a next step with --after-each"
             raise BadItems(f"by: {item_names.mixed_problem(groups, columns, rows, place)}; {advice}")
-    for typed in REPLACEMENT.finditer(texts.with_names()) if groups.mixed else ():
-        if typed["position"] and not 0 < int(typed["position"]) <= min(groups.mixed):
-            raise BadItems(f"by: the columns in which rows differ are left out, so write a heading for {typed[0]}")
-    kept = [place for place in range(columns.count) if place not in groups.mixed]
-    names = tuple(columns.names[place] for place in kept) if columns.names else ()
-    firsts = [tuple(rows[members[0]][place] for place in kept) for members in groups.members.values()]
-    return replace(columns, count=len(kept), names=names), firsts
+    firsts = (rows[members[0]] for members in groups.members.values())
+    agreed = [tuple("" if place in groups.mixed else cell for place, cell in enumerate(row)) for row in firsts]
+    return replace(columns, mixed=tuple(sorted(groups.mixed))), agreed
 
 
 def _as_tasks_find_them(rows: list[Row], columns: Columns, own_inputs: Sequence[str]) -> list[Row]:

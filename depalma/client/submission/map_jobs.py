@@ -93,7 +93,7 @@ def _values(name: str, given: object) -> tuple[str, ...]:
 
 def _with_items(job: PreparedJob, items: Items, texts: Texts, hosts: int) -> PreparedJob:
     """Returns the job with a task for each item on each of its hosts, and with their own files."""
-    # The index of a task tells its number, unless an item has several tasks or has none in `map --resume`.
+    # On several hosts, the tasks of one row share its number, so their indices do not tell it.
     columns = replace(items.columns, in_rows=items.columns.count > 1 or (items.template.is_numbered and hosts > 1))
     if job.spec.open and columns.in_rows:
         raise ValueError("open: a task of an open job has one argument, and on several hosts no {#}")

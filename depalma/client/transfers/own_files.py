@@ -63,10 +63,9 @@ def pack_own_files(entries: Sequence[str], items: Items, numbers: Iterable[int])
 def _each_file(entries: Sequence[str], columns: Columns) -> EachFile:
     """Divides the entries into the paths on this machine and those in a task. Errors: ArchiveError."""
     for entry in entries:
-        found = list(REPLACEMENT.finditer(with_positions(entry, columns.names)))
-        if not found or any(
-            one[0] in ("{#}", "{%}") or abs(int(one["position"] or 0)) > columns.count for one in found
-        ):
+        found = REPLACEMENT.finditer(with_positions(entry, columns.names))
+        is_cell = [one[0] not in ("{#}", "{%}") and abs(int(one["position"] or 0)) <= columns.count for one in found]
+        if not (is_cell and all(is_cell)):
             raise ArchiveError(f"{entry}: no such file, and its braces stand for no value of a task")
     parts = [entry.partition("=") for entry in entries]
     return EachFile(
@@ -85,9 +84,7 @@ def _sources(each_file: EachFile, items: Items, numbers: Iterable[int]) -> dict[
             if lacks_cell(local, row, headings):
                 continue
             path = filled(local, local_row, 0, headings)
-            name = posixpath.normpath(
-                path if local == inside and row == local_row else filled(inside, row, 0, headings)
-            )
+            name = posixpath.normpath(filled(inside, row, 0, headings))
             if problem := names.path_problem(name):
                 other = f"in/{local[max(local.find('{'), 0) :]}"
                 raise ArchiveError(

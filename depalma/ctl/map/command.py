@@ -81,7 +81,7 @@ _OPTION_GROUPS = {
         "--print", "--keep-order", "--tag-lines", "--tagstring", "--ungroup", "--line-buffer", "--eta", "--joblog",
         "--resume", "--resume-failed", "--halt",
     ),
-    **{title: [flag for flag in flags if flag not in ("--each-file", "--by")] for title, flags in OPTION_GROUPS.items()},
+    **{title: [one for one in flags if one not in ("--each-file", "--by")] for title, flags in OPTION_GROUPS.items()},
 }  # fmt: skip
 _SHELL_OPERATOR = re.compile(r"\|\|?|&&|2?>>?|<|2>&1|>.*\{.*\}.*|\S*\};")
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import posixpath
-from itertools import zip_longest
 
 from depalma.model.jobs import Columns, Dependency, EachFile, JobSpec
 from depalma.model.submission.map_rows import Row, row_in
@@ -30,15 +29,14 @@ def own_paths(spec: JobSpec, argument: bytes) -> list[str]:
     """
     columns, own = spec.columns or Columns(), spec.each_file or EachFile(paths=())
     row, _ = row_in(columns, argument.decode(errors="surrogateescape"))
-    sent = (
-        path for path, local in zip_longest(own.paths, own.local_paths) if not lacks_cell(local, row, columns.names)
-    )
-    return [posixpath.normpath(filled(path, row, 0, columns.names)) for path in sent if path is not None]
+    left_out = {at for at, local in enumerate(own.local_paths) if lacks_cell(local, row, columns.names)}
+    sent = (path for at, path in enumerate(own.paths) if at not in left_out)
+    return [posixpath.normpath(filled(path, row, 0, columns.names)) for path in sent]
 
 
-def lacks_cell(local_path: str | None, row: Row, headings: Row) -> bool:
+def lacks_cell(local_path: str, row: Row, headings: Row) -> bool:
     """Returns whether the path of an own input has an empty cell in this row, for which no file is sent."""
-    if not local_path or "" not in row:
+    if "" not in row:
         return False
     places = REPLACEMENT.finditer(with_positions(local_path, headings))
     return any(not filled(f"{{{place['position'] or ''}}}", row, 0) for place in places)

@@ -46,9 +46,11 @@ def namer(by: str, columns: Columns) -> Callable[[Row], str]:
     Without `by`, the cells are the parts of that path. That names a file by its path, and holds for the jobs of 0.7.
     """
     text = by_text(by, columns)
-    return lambda row: (
-        row.name if isinstance(row, NamedRow) else _as_path(filled(text, row, 0) if by else "/".join(row))
-    )
+
+    def name(row: Row) -> str:
+        return _as_path(row.name if isinstance(row, NamedRow) else filled(text, row, 0) if by else "/".join(row))
+
+    return name
 
 
 def by_text(by: str, columns: Columns) -> str:
