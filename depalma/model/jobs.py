@@ -186,6 +186,16 @@ class Script(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True
     packages: tuple[str, ...] = ()  #: what each task first installs with pip; the web page cannot lock an environment
 
 
+class GraphStep(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A job's place in a graph. The jobs of one submission have consecutive ids, which the masters fill in."""
+
+    name: str = ""  #: of the graph; empty if it has none
+    step: str  #: the job's key in the graph
+    parameters: dict[str, str] = {}  #: those that the step uses, unless only in `env`, whose values nobody may see
+    first_job: int = 0  #: identifies the submission
+    last_job: int = 0
+
+
 class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
     """The specification of a job; stored once a job, not for each task.
 
@@ -502,6 +512,9 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     reads: Annotated[tuple[str, ...], Option("--reads PATH", "texts", "files", label="Reads", not_in=("notebook",),
         nested=False, help="Let tasks with --reuse read this file or directory of a shared disk. It counts by its "
         "names, sizes and times. With {}, each task of a map has its own.", seen_by="readers")] = ()
+    #: None = the job was not submitted as a step of a graph
+    graph: Annotated[GraphStep | None, Option(copied=False, scheduled=False, nested=False,
+        seen_by="everybody", compared="never")] = None
     # fmt: on
 
     def __post_init__(self) -> None:

@@ -403,6 +403,13 @@ class GraphEdgeJson(TypedDict, total=False):
     target: int
     when: str
 
+class GraphStepJson(TypedDict, total=False):
+    name: str
+    step: str
+    parameters: dict[str, str]
+    first_job: int
+    last_job: int
+
 class GraphTrialJson(TypedDict, total=False):
     jobs: list[ReuseForecastJson]
 
@@ -822,6 +829,7 @@ class JobSpecJson(TypedDict, total=False):
     each_file: EachFileJson | None
     reuse: bool
     reads: list[str]
+    graph: GraphStepJson | None
 
 class JobUsageJson(TypedDict, total=False):
     cpus: float
@@ -897,6 +905,7 @@ class JobViewJson(TypedDict, total=False):
     starts_at: float | None
     readers: list[str]
     awaits_tasks: bool
+    graph: GraphStepJson | None
     actions: list[str]
     asked: AskedJson | None
     advice: list[AdviceJson]

@@ -20,7 +20,7 @@ from depalma.client.submission.job_inputs import split_inputs
 from depalma.client.submission.specs import JobOptions, PreparedJob
 from depalma.errors import DepalmaError
 from depalma.model import Dependency
-from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS
+from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS, GraphStep
 from depalma.model.submission.reuse import ReuseForecast
 from depalma.model.text.id_lists import parse_ids
 from depalma.model.text.names import normalised
@@ -268,7 +268,7 @@ def _split(name: str, options: dict[str, Any]) -> tuple[list[_Named], dict[str, 
     return dependencies, options
 
 
-def resolved(prepared_jobs: Mapping[str, tuple[PreparedJob, list[_Named]]]) -> dict[str, PreparedJob]:
+def resolved(prepared_jobs: Mapping[str, tuple[PreparedJob, list[_Named]]], graph: str = "") -> dict[str, PreparedJob]:
     """Returns the jobs with the names in their dependencies replaced by positions in the graph, which are -1, -2 and so
     on.
 
@@ -286,9 +286,8 @@ def resolved(prepared_jobs: Mapping[str, tuple[PreparedJob, list[_Named]]]) -> d
                 where = f"{name}: {'inputs' if other.files else 'after'}"
                 raise GraphError(f"{where}: there is no {other.job!r} in the graph; allowed: {', '.join(positions)}")
             after.append(Dependency(positions[job], other.when, other.each, other.files, task=task))
-        spec = msgspec.structs.replace(
-            prepared.spec, after=(*(_in_graph(name, one, positions) for one in prepared.spec.after), *after)
-        )
+        after[:0] = (_in_graph(name, one, positions) for one in prepared.spec.after)
+        spec = msgspec.structs.replace(prepared.spec, after=tuple(after), graph=GraphStep(name=graph, step=name))
         jobs[name] = msgspec.structs.replace(prepared, spec=spec)
     return jobs
 

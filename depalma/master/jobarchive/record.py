@@ -30,7 +30,7 @@ from depalma.model import JobView, TaskCounts
 from depalma.model.api.accounting import JobUse
 from depalma.model.api.quotes import ALL_QUOTES
 from depalma.model.data.working_directory import DirectoryReport
-from depalma.model.jobs import Alternative, fixed_gpus
+from depalma.model.jobs import Alternative, GraphStep, fixed_gpus
 from depalma.model.submission.job_changes import requests_of
 from depalma.upgrades.job_variables import archived_with_fields
 from depalma.upgrades.task_sentences import says_cancelled
@@ -79,6 +79,7 @@ class Head(Struct, frozen=True, array_like=True, gc=False):
     is_cancelled: bool | None = None  #: None in the records of releases before 0.7
     readers: tuple[str, ...] = ()
     pruned: int = 0
+    graph: GraphStep | None = None
 
 
 class Record(Struct, frozen=True, array_like=True, gc=False):
@@ -154,7 +155,7 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
         spec.kind, spec.priority, spec.tags, spec.group, job.code_index, tally_of(job),
         job.exit_code, job_reason(job, ALL_QUOTES)[:ERROR_CHARACTERS], command_of(spec)[:ERROR_CHARACTERS],
         first.cpus, first.memory_bytes, fixed_gpus(first), hosts, tuple(others), job.submitted_by,
-        job.paused_s, job_cause(job), job.removed, job.cancelled, spec.readers, job.counts().pruned,
+        job.paused_s, job_cause(job), job.removed, job.cancelled, spec.readers, job.counts().pruned, spec.graph,
     )  # fmt: skip
     stored = job_record(job, None, histories, [])
     stored.spec = replace(spec, script=bool(spec.script), **_NOT_ARCHIVED)
@@ -316,6 +317,7 @@ def view(record: Record) -> JobView:
         removed=head.removed,
         is_cancelled=says_cancelled(head.reason) if head.is_cancelled is None else head.is_cancelled,
         readers=head.readers,
+        graph=head.graph,
     )
 
 

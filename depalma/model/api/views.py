@@ -12,7 +12,7 @@ from msgspec import Struct, field
 from depalma.model.data.checkpoints import CheckpointView
 from depalma.model.data.storage import HostedBlob, Lifetime
 from depalma.model.data.working_directory import LeftoverFiles
-from depalma.model.jobs import Alternative, DataVersion, Dependency, JobSpec, Payload, Project
+from depalma.model.jobs import Alternative, DataVersion, Dependency, GraphStep, JobSpec, Payload, Project
 from depalma.model.machines.hosts import HostProblem, HostState, Isolation, Load, LoadHistory
 from depalma.model.machines.owner_policy import HostPause, OwnerPolicy
 from depalma.model.output.progress import CurrentGpuUse, CurrentUse, Progress
@@ -145,6 +145,7 @@ class JobView(Struct, frozen=True, kw_only=True):
     starts_at: float | None = None  #: the time that it waits for, if that is why it waits
     readers: tuple[str, ...] = ()  #: the users, or `all`, whom its user lets read it
     awaits_tasks: bool = False  #: it is to have a task for each of some files, and one task stands for them all so far
+    graph: GraphStep | None = None
     #: What the caller can do now; only of a job that is shown or found, not waited for: read, retry, hold, release,
     #: suspend, resume, cancel, set, raise_priority, again, again_task, prune_task, readers, keep, remove.
     actions: tuple[str, ...] = ()

@@ -47,6 +47,7 @@ from depalma.model.jobs import (
     DataVersion,
     Dependency,
     EachFile,
+    GraphStep,
     JobSpec,
     Parent,
     Payload,
@@ -90,6 +91,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     Dependency: _seen_by(
         everybody="job when each checkpoint checkpoint_task task gives_tasks", readers="files", nobody="job_name"
     ),
+    GraphStep: _seen_by(everybody="name step first_job last_job", readers="parameters"),
     Parent: _seen_by(nobody="job task attempt fence"),
     SubmitDirectory: _seen_by(nobody="path inode changed_at hosts umask uid is_shared"),
     HostCwd: _seen_by(nobody="path is_required"),
@@ -125,7 +127,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         everybody="id name user kind state priority tags group submitted_at started_at finished_at code_index tasks "
         "exit_code reason open archived removed submitted_by never_starts progress paused_s paused_since asked uses "
         "time_left_s verdict after dependents kept_on_hosts lifetimes waits_for_storage "
-        "is_cancelled starts_at readers awaits_tasks actions",
+        "is_cancelled starts_at readers awaits_tasks graph actions",
         readers="command command_line failure cause advice checkpoint warnings warned_tasks",
     ),
     Asked: _seen_by(

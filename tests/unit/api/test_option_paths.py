@@ -151,7 +151,7 @@ class Trip:
     def check(self, _submission: object, *, but: tuple[str, ...] = (), expected: JobSpec | None = None) -> None:
         """Compares the newest job. Without a name, jobs are called after their script, schedule or key."""
         expected = expected or self.expected
-        differing = {field: getattr(expected, field) for field in {"name", *but} - {self.option.field}}
+        differing = {field: getattr(expected, field) for field in {"name", "graph", *but} - {self.option.field}}
         assert asdict(self.lab.newest()) | differing == asdict(expected)
 
     def submit(self) -> None:

@@ -49,6 +49,7 @@ EVERYBODY, READERS, OWNER, NOBODY = Audience
 PUBLIC_TEXTS = {
     "name", "user", "tags", "group", "on_host", "python", "labels", "prefer", "resources", "limits", "warn_signal",
     "ports", "share", "readers", "gpu_model", "alternatives.resources", "alternatives.gpu_model",
+    "graph.name", "graph.step",
 }  # fmt: skip
 #: Without these demands, a marked job can run on the host of the test.
 ANY_HOST: dict[str, Any] = {
@@ -96,7 +97,10 @@ class Scene:
         variants = (command, replace(call, function=""), replace(call, function_pickle=None))
         for number, variant in enumerate(variants):
             at = time.time()
-            apply(c.AddSchedule("", f"s{number}", replace(variant, after=()), "@daily", "UTC", at, at), self._origin)
+            apply(
+                c.AddSchedule("", f"s{number}", replace(variant, after=(), graph=None), "@daily", "UTC", at, at),
+                self._origin,
+            )
         self._submit("dependent", variants[-1])
 
         runnable = replace(command, after=(), **ANY_HOST)

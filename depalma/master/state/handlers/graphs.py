@@ -10,7 +10,7 @@ import msgspec
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import Applied, LogCommandRejected, SubmitGraph
 from depalma.master.state.handlers.readers import readers_problem
-from depalma.master.state.handlers.submissions import create
+from depalma.master.state.handlers.submissions import create, with_graph_ids
 from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field, spec_problem
 from depalma.master.state.queue.dependencies import begin, each_problem, settle_in_steps
@@ -36,7 +36,7 @@ def submit_graph(state: ClusterState, command: SubmitGraph) -> Steps[Applied | L
     base = state.next_job
     jobs = []
     for spec in specs:
-        jobs.append(create(state, with_ids(spec, base), command.at))
+        jobs.append(create(state, with_graph_ids(with_ids(spec, base), base, base + len(specs) - 1), command.at))
         yield
     for job in jobs:
         yield from begin(state, job, command.at)
@@ -53,9 +53,15 @@ def graph_problem(specs: Sequence[JobSpec]) -> Steps[LogCommandRejected | None]:
     """Refuses a graph for what is wrong whatever the cluster: a bad spec, or a member that is not there."""
     if not 1 <= len(specs) <= MAX_GRAPH:
         return bad_field("jobs", f"{len(specs)} jobs", f"1 to {MAX_GRAPH}")
+    name, steps = specs[0].graph and specs[0].graph.name, set()
     for place, spec in enumerate(specs):
         if wrong := spec_problem(spec):
             return _within(specs, place, wrong)
+        if (spec.graph and spec.graph.name) != name or (spec.graph and spec.graph.step in steps):
+            allowed = "in all jobs or in none, with one name and different steps"
+            return _within(specs, place, bad_field("graph", spec.graph, allowed))
+        if spec.graph:
+            steps.add(spec.graph.step)
         missing = next((one.job for one in spec.after if one.job < -len(specs)), None)
         if missing is not None:
             allowed = f"-1 to -{len(specs)} for a job of the graph, or the id of a job that is there"

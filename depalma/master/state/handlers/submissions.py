@@ -54,7 +54,7 @@ def submit_job(state: ClusterState, command: SubmitJob) -> Steps[Applied | LogCo
     wrong = _submission_problem(state, spec) or (yield from sources_problem(state, spec, spec.sources, spec.count))
     if wrong:
         return wrong
-    job = create(state, spec, command.at)
+    job = create(state, with_graph_ids(spec, state.next_job, state.next_job), command.at)
     yield from begin(state, job, command.at)
     settle(state, job, command.at)
     state.dedup.keep("submit", command.request, job.id, command.at)
@@ -68,6 +68,13 @@ def _submission_problem(state: ClusterState, spec: JobSpec) -> LogCommandRejecte
     if not -1 <= spec.code_index <= state.code_index:
         return bad_field("code_index", spec.code_index, f"-1 (newest) to {state.code_index}")
     return jobs_after_problem(state, spec) if spec.after else None
+
+
+def with_graph_ids(spec: JobSpec, first_job: int, last_job: int) -> JobSpec:
+    """Returns a step of a graph with the ids of its submission, whatever the caller has claimed."""
+    if spec.graph is None:
+        return spec
+    return replace(spec, graph=replace(spec.graph, first_job=first_job, last_job=last_job))
 
 
 def create(state: ClusterState, spec: JobSpec, at: float) -> Job:

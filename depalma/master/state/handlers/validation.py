@@ -368,6 +368,11 @@ def _texts_problem(spec: JobSpec) -> LogCommandRejected | None:
     for field, name in (("group", spec.group), ("on_host", spec.on_host)):
         if name and (wrong := name_problem(field, name)):
             return wrong
+    if (graph := spec.graph) is not None:
+        if wrong := text_problem("graph.name", graph.name) or text_problem("graph.step", graph.step):
+            return wrong
+        if _too_long([*graph.parameters.keys(), *graph.parameters.values()]):
+            return bad_field("graph.parameters", sorted(graph.parameters), f"{_MAX_TEXT_BYTES} characters, no NUL")
     if spec.tags and (wrong := tags_problem(spec.tags)):
         return wrong
     if spec.python and not _PYTHON.fullmatch(spec.python):

@@ -86,6 +86,7 @@ def job_view(state: ClusterState, job: Job, quotes: Quotes = NO_QUOTES) -> JobVi
         starts_at=spec.start_at if job.asleep and not (job.held or job.suspension or job.cancelled) else None,
         readers=spec.readers,
         awaits_tasks=job.awaits_tasks,
+        graph=spec.graph,
     )
 
 
