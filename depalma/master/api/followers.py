@@ -41,6 +41,9 @@ class Followers:
             except ValueError as error:
                 raise self._refusal(job, error) from None
             await slices.pause_if_due()
+        for job, spec in self._specs.items():
+            if spec.by and not _has_items(spec):
+                raise self._refusal(job, "by: the job has no items: no arguments, table or files, and follows none")
         return list(self._specs.values())
 
     async def check_items(self) -> None:
@@ -70,8 +73,6 @@ class Followers:
                 raise Problem("job_removed", f"after_each: the items of job {source.id} were removed")
         after = tuple(replace(one, by_name=one.each and one.job in named) for one in spec.after)
         if not (named and lacks_source):
-            if lacks_source and spec.by:
-                raise ValueError("by: none of the jobs that this one follows has items with names")
             return replace(spec, after=after)
         after = tuple(replace(one, gives_tasks=one.by_name and one.job == named[0]) for one in after)
         return as_follower(replace(spec, after=after), self._spec_of(named[0]))
@@ -88,8 +89,8 @@ class Followers:
     def _label_of(self, job: int) -> str:
         return (self._specs[job].name or f"jobs.{-1 - job}") if job < 0 else f"job {job}"
 
-    def _refusal(self, job: int, error: Exception) -> Problem:
-        return Problem("bad_field", f"{self._label_of(job) if self._is_graph else 'after_each'}: {error}")
+    def _refusal(self, job: int, why: object) -> Problem:
+        return Problem("bad_field", f"{self._label_of(job)}: {why}" if self._is_graph else str(why))
 
 
 def _has_items(spec: JobSpec) -> bool:

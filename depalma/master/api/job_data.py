@@ -7,24 +7,23 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from depalma import items
 from depalma.common.event_loop import Slices, in_slices
-from depalma.common.files import names
 from depalma.master.api.followers import Followers
 from depalma.master.api.join_limits import check_growth, check_limits
 from depalma.master.api.permissions import not_a_reader
-from depalma.master.api.problems import Problem, bad_field, shown
+from depalma.master.api.problems import Problem, bad_field
 from depalma.master.api.services import RequestContext
 from depalma.master.api.submission import check_spec, prepare_payload
 from depalma.master.blobs.service import BlobService
 from depalma.master.leader.job_outputs import NO_FILES, has_files, must_have_files
+from depalma.master.leader.pairing import named_rows
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import AddSchedule, AddTasks, AnyLogCommand, SubmitGraph, SubmitJob
 from depalma.master.state.handlers.validation import spec_problem
 from depalma.master.state.queue.awaited_ends import end_of
 from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, versions_for
 from depalma.model.data.data_sets import DataSet, readers_of
-from depalma.model.data.each_file import MAX_FILES, files_name, lacks_tasks
+from depalma.model.data.each_file import MAX_FILES, lacks_tasks
 from depalma.model.jobs import (
     Columns,
     DataVersion,
@@ -34,6 +33,7 @@ from depalma.model.jobs import (
     checkpoint_dependency,
     takes_job_outputs,
 )
+from depalma.model.submission.item_names import names_problem
 from depalma.model.submission.map_template import TemplateError, refuse_own_arguments
 from depalma.model.submission.typed_commands import template_of
 
@@ -116,7 +116,7 @@ def _with_job_name(one: Dependency, graph: Sequence[JobSpec]) -> Dependency:
 
 def _takes_data(spec: JobSpec) -> bool:
     """Returns whether a job reads a data set, or the files or the checkpoint of another job, or may get tasks."""
-    if spec.each_file is not None or any(one.each for one in spec.after):
+    if spec.each_file is not None or (spec.by and spec.arguments is None) or any(one.each for one in spec.after):
         return True
     return bool(spec.data) or takes_job_outputs(spec) or checkpoint_dependency(spec) is not None
 
@@ -192,13 +192,5 @@ async def _with_checked_tasks(blobs: BlobService, spec: JobSpec) -> JobSpec:
 
 def _check_names(spec: JobSpec, packed: bytes) -> None:
     """Refuses arguments by which two tasks would have their results in one directory, or a task would have none."""
-    taken: set[str] = set()
-    why = "the results of a task with files of its own are kept under its values, as a path"
-    for position in range(spec.count):
-        name = files_name(spec, items.read(packed, position))
-        if problem := names.path_problem(name) or ("given twice" if name in taken else ""):
-            raise Problem("bad_field", f"arguments: {why}, and {shown(name)} is {problem}")
-        taken.add(name)
-    for name in taken:
-        for parent in taken.intersection(names.parents_of(name)):
-            raise Problem("bad_field", f"arguments: {why}, and {shown(name)} lies within {shown(parent)}")
+    if problem := names_problem(row.name for row in named_rows(spec, packed)):
+        raise Problem("bad_field", f"arguments: the results of tasks with files of their own need names, but {problem}")

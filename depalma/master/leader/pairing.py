@@ -62,7 +62,7 @@ class Pairer:
                 raise NoPartners(f"{label} has {spec.count:,} tasks, and at most {MAX_FILES:,} can be paired by name")
             stored = spec.arguments or Payload()
             packed = await self._blobs.read(stored.digest) if stored.digest else stored.inline
-            self._items[job] = Items(label, spec, await asyncio.to_thread(_rows_in, spec, packed))
+            self._items[job] = Items(label, spec, await asyncio.to_thread(named_rows, spec, packed))
         return self._items[job]
 
 
@@ -82,7 +82,8 @@ def _label(job: int, spec: JobSpec) -> str:
     return spec.graph.step if spec.graph else f"job {job}"
 
 
-def _rows_in(spec: JobSpec, packed: bytes) -> list[NamedRow]:
+def named_rows(spec: JobSpec, packed: bytes) -> list[NamedRow]:
+    """Returns the cells and the name of each task of a job that `has_names`."""
     columns = spec.columns or Columns()
     name_of = namer(spec.by, columns)
     arguments = (items.read(packed, position).decode(errors="surrogateescape") for position in range(spec.count))
