@@ -257,7 +257,7 @@ async def _with_new_command(api: Api, earlier: JobSpec, copy: JobSpec, wanted: S
 
 def _check_partners(earlier: JobSpec, copy: JobSpec) -> None:
     """Refuses other indices for a copy that inherits `--after-each` inputs: only arrays with the same gaps pair."""
-    paired = [one for one in copy.after if one.each and one.files and one in earlier.after]
+    paired = [one for one in copy.after if one.each and one.files and not one.by_name and one in earlier.after]
     if paired and copy.indices != earlier.indices:
         job = paired[0].job
         advice = f"--like JOB.TASK keeps the partner, and --input job:{job} brings the files of all tasks"

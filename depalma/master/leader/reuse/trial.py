@@ -11,6 +11,7 @@ from depalma.common.event_loop import in_slices
 from depalma.master.blobs.service import BlobService
 from depalma.master.leader.file_matches import NoFiles
 from depalma.master.leader.file_tasks import find_files
+from depalma.master.leader.pairing import NoPartners, pairing_of
 from depalma.master.leader.reuse.comparison import Comparer, due_tasks
 from depalma.master.leader.reuse.differences import Explainer
 from depalma.master.state.cluster_state import ClusterState
@@ -18,10 +19,10 @@ from depalma.master.state.handlers.graphs import with_ids
 from depalma.master.state.handlers.reuse import apply_comparison
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.awaited_ends import end_of
-from depalma.master.state.queue.dependencies import is_met_by
+from depalma.master.state.queue.dependencies import is_met_by, seeks_partners
 from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, inherit
+from depalma.master.state.steps import Steps
 from depalma.model import JobSpec
-from depalma.model.data.each_file import giver_of
 from depalma.model.submission.reuse import ReuseForecast, with_all_files_kept
 
 #: The jobs of a dry run get ids from here on, which no real job has.
@@ -40,13 +41,13 @@ async def forecasts_of(
     before = {job.id: [one.job for one in job.spec.after if one.job in tried] for job in tried.values()}
     forecasts: dict[int, ReuseForecast] = {}
     for job in map(tried.__getitem__, TopologicalSorter(before).static_order()):
-        if not job.spec.reuse:
-            forecasts[job.id] = _without_reuse(job, "It runs, since it does not ask for reuse.")
-            continue
         try:
             await _meet_dependencies(blobs, jobs, job)
-        except NoFiles as error:
+        except (NoFiles, NoPartners) as error:
             forecasts[job.id] = _without_reuse(job, f"It fails: {error}.")
+            continue
+        if not job.spec.reuse:
+            forecasts[job.id] = _without_reuse(job, "It runs, since it does not ask for reuse.")
             continue
         numbering = comparer.numbering_of(jobs, job)
         while not job.waits and (tasks := due_tasks(job)):
@@ -65,24 +66,32 @@ def _without_reuse(job: Job, line: str) -> ReuseForecast:
 async def _meet_dependencies(blobs: BlobService, jobs: Mapping[int, Job], job: Job) -> None:
     """Leaves a trial job waiting only for what has not ended, by now or by reuse. Time and holds play no part.
 
-    It gets its tasks for each file if these are known by then. Errors: NoFiles.
+    It gets its tasks and their partners if these are known by then. Errors: NoFiles, NoPartners.
     """
     job.wake()
-    giver = giver_of(job.spec) if job.awaits_tasks else None
-    if giver is not None and giver.each and (given := jobs[giver.job].spec).arguments is not None:
-        job.take_tasks(given.count, given.arguments)
     job.wait_for(job.spec.after)
-    for bit, one in enumerate(one for one in job.spec.after if one.each):
-        source = jobs[one.job]
-        for index in range(job.first, job.first + job.total):
-            if source.has(index) and is_met_by(one, source.state_of(index)):
-                job.met_by_task(index - job.first, 1 << bit)
     for one in job.spec.after:
         if not one.each and is_met_by(one, end_of(jobs[one.job], one.task)):
             with suppress(NoCheckpoint):
                 if one.checkpoint:
                     inherit(job, one, jobs[one.job], marks_origin=True)
                 job.met(one)
-    if job.awaits_tasks and job.spec.each_file and job.spec.each_file.pattern and not job.waits_for_jobs:
+    has_pattern = job.spec.each_file and job.spec.each_file.pattern
+    if job.spec.reuse and job.awaits_tasks and has_pattern and not job.waits_for_jobs:
         found = await find_files(blobs, jobs, job.spec)
         job.take_tasks(found.count, found.arguments, found.each_file)
+    if seeks_partners(jobs, job):
+        job.pair(await pairing_of(blobs, jobs, job))
+    if job.spec.reuse and job.pairs is not None:
+        await in_slices(_meet_partners(jobs, job))
+
+
+def _meet_partners(jobs: Mapping[int, Job], job: Job) -> Steps[None]:
+    """Lets a trial job's tasks no longer wait for the jobs in which all their partners have ended as they should."""
+    for bit, one in enumerate(one for one in job.spec.after if one.each):
+        source = jobs[one.job]
+        for position in range(job.total):
+            partners = job.partners_in(source, job.first + position)
+            if all(is_met_by(one, end_of(source, partner)) for partner in partners):
+                job.met_by_task(position, 1 << bit)
+            yield
