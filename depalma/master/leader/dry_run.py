@@ -98,7 +98,9 @@ trial = without_pauses(trial_in_steps)
 def first_states(state: ClusterState, spec: JobSpec) -> Steps[bytearray]:
     """Returns the states of a new job's tasks: blocked where a task that they wait for has not ended, else queued."""
     states, first = bytearray(spec.count), spec.first_index
-    for source in [state.jobs[one.job] for one in spec.after if one.each]:
+    if any(one.by_name and not state.jobs[one.job].is_final for one in spec.after):
+        return bytearray([BLOCKED]) * spec.count  # Which of them could start is known only once they are paired.
+    for source in [state.jobs[one.job] for one in spec.after if one.each and not one.by_name]:
         common = range(max(first, source.first), min(first + spec.count, source.first + source.total))
         for start in common[::_TASKS_AT_ONCE]:
             stop = min(start + _TASKS_AT_ONCE, common.stop)

@@ -9,6 +9,7 @@ import pytest
 
 from depalma import model
 from depalma.master.state import commands
+from depalma.master.state.pairs import Pairing, PairTable
 from depalma.master.state.task_states import WORDS
 from depalma.model import FINAL_STATES, JobSpec, JobView, MasterAddress, Payload, Report, TaskCounts, TaskState
 from depalma.model.api.accounting import ENDS, accounted_as
@@ -105,6 +106,7 @@ def every_command() -> list[commands.AnyLogCommand]:
         commands.SubmitJob("r", spec, 1.0),
         commands.AddTasks("r", 1, Payload(digest="d", size_bytes=3), 2, 1.0),
         commands.AddFileTasks(1, Payload(digest="t"), Payload(digest="d", size_bytes=3), 2, 1.0, "p", "none"),
+        commands.PairTasks(1, Pairing((PairTable(2, (0, -1)),), Payload(inline=b"x"), 1, (3,)), 1.0, "none"),
         commands.CloseJob("r", 1, 1.0),
         commands.CancelJobs("r", (1, 2), 1.0, "ann"),
         commands.CancelTasks("r", ((1, 2),), 1.0, "ann"),
@@ -217,7 +219,7 @@ def test_tags_of_commands_stay():
         "host.set", "host.set_owner", "host.set_person", "host.suspect",
         "host.undrain", "host.unpause", "host.up",
         "job.add_file_tasks", "job.add_tasks", "job.cancel", "job.close", "job.forget", "job.hold",
-        "job.release", "job.remove", "job.resume", "job.retry", "job.set", "job.submit",
+        "job.pair_tasks", "job.release", "job.remove", "job.resume", "job.retry", "job.set", "job.submit",
         "job.submit_graph", "job.suspend", "mail.queue", "master.backup_failed", "master.change",
         "order.hold_for_storage", "order.limit", "order.quota", "order.set", "order.share", "schedule.add",
         "schedule.remove", "schedule.tick", "task.adopt_checkpoints",

@@ -156,6 +156,8 @@ def test_a_restored_replica_follows_random_graphs(cluster: Any, make_fuzzer: Any
         for job in cluster.state.jobs.values():
             giver = giver_of(job.spec)
             assert not (job.awaits_tasks and giver and giver.each) or giver in job.unmet, "it would wait for ever"
+            if job.pairs is None and not job.is_final:
+                assert all(one in job.unmet for one in job.spec.after if one.each), "nothing would have it paired"
         if step % 20 == 0:
             assert digest_of(cluster.twin.state) == digest_of(cluster.state)
             cluster.twin.restore(cluster.machine.snapshot())

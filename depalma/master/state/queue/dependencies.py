@@ -345,6 +345,8 @@ def _bit(job: Job, one: Dependency) -> int:
 
 def waiting_for(job: Job) -> str:
     """Returns in one line what a job that waits for others waits for; empty if for nothing."""
+    if not job.unmet and job.pairs is None:
+        return "waits until its tasks are paired with those of the jobs that it follows"
     if not job.unmet:
         return (
             "waits until its files are found, for which a host may have to gather them"
