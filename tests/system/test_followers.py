@@ -60,7 +60,7 @@ def test_what_is_known_at_submission_refuses_it(
 ) -> None:
     write(tmp_path, GRAPH.replace(typed, instead), other)
 
-    assert message in ctl("submit", "-f", "graph.yaml", check=False).stderr
+    assert message in ctl("submit", "-f", "graph.yaml", code=None).stderr
 
 
 def test_lists_are_paired_by_value_and_repeats_are_refused(client: Client) -> None:
@@ -92,7 +92,7 @@ def test_files_that_are_found_late_are_named_and_paired(ctl: Ctl, tmp_path: Path
     """
     write(tmp_path, graph)
 
-    ctl("submit", "-f", "graph.yaml", "--wait", check=False)
+    ctl("submit", "-f", "graph.yaml", "--wait", code=None)
 
     assert ctl("logs", "bams").stdout == "x/a.fq\nx/b.fq\n"
     assert "there is no partner for 'c' in reads" in ctl("why", "join").stdout

@@ -102,7 +102,7 @@ def watch(state: ClusterState, job: Job, at: float) -> Steps[None]:
 
 def seeks_partners(jobs: Mapping[int, Job], job: Job) -> bool:
     """Returns whether a job waits for the leader to compare names, all of which are known by now."""
-    if job.pairs is not None or not job.blocked:
+    if job.pairs is not None or not job.blocked or job.held or job.suspension:
         return False
     if lacks_tasks(job.spec) and job.spec.each_file and job.spec.each_file.pattern:
         return False
