@@ -161,6 +161,9 @@ class JobOptions(ChangeOptions, total=False):
     `task.outputs()` fetches them. Default: none."""
     reuse: bool
     """Whether a task that equals an earlier one with this option takes its result, and does not run. Default: False."""
+    no_reuse: bool
+    """Like `reuse`, but every task runs, and `job.explain()` then says which files differ from those that it would have
+    taken. A copy is sealed only if its job was. Default: False."""
     reads: str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
     """Files or directories of a shared disk that tasks with `reuse` may read, which are otherwise sealed. They count by
     their names, sizes and times. With `{}`, each command of a map has its own. Default: none."""

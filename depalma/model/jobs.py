@@ -220,8 +220,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
         Option("--in-scratch", "switch", "files", keyword="in_scratch",
             not_in=("notebook",), help="Run a script in a scratch directory, even if hosts share yours.")] = ""
     env: Annotated[dict[str, str], Option("--env K=V", "texts", "packages",
-        help="Set an environment variable. Without =V, it gets your value.",
-        seen_by="owner", compared="by_contents")] = {}
+        help="Set an environment variable. Without =V, it gets your value. In a map, V may have {}.",
+        seen_by="owner", compared="by_contents", braces="filled")] = {}
     function: Annotated[str, Option(seen_by="readers")] = ""
     function_pickle: Annotated[Payload | None, Option(seen_by="owner")] = None
     #: the number of tasks; for an open job, those known at submission
@@ -286,10 +286,11 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     #: an archive (task_files.py), unpacked into the scratch directory before the start
     inputs: Annotated[Payload | None, Option("--input PATH[=NAME]", "texts", "files", nested=False,
         help="A file or directory to put into the scratch directory first. job:42 waits for that job, and brings its "
-        "files; job:42.7 does so for one task.", seen_by="owner", compared="by_contents")] = None
+        "files; job:42.7 does so for one task.", seen_by="owner", compared="by_contents", braces="own")] = None
     outputs: Annotated[tuple[str, ...], Option("--output GLOB", "texts", "files", label="Result files",
         form="Such as *.png", nested=False,
-        help="Keep these files when a task ends. Get them with `result --output`.", seen_by="readers")] = ()
+        help="Keep these files when a task ends. Get them with `result --output`. In a map, {} names a task's own.",
+        seen_by="readers", braces="filled")] = ()
     labels: Annotated[tuple[str, ...], Option("--label RULE", "texts", "where", label="Host labels", form="Any",
         changeable=True, help="Run only on hosts whose labels match: K=V, K!=V, 'K in A,B', K, 'K>N', 'K<N'.",
         seen_by="everybody", compared="never")] = ()
@@ -392,7 +393,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     project: Annotated[Project | None,
         Option("--project DIR", "text", "common", nested=False, help="Run in a snapshot of this "
             "directory, with its Python and packages. With `installed`, use the packages that you have installed.",
-            seen_by="readers", compared="by_contents"),
+            seen_by="readers", compared="by_contents", braces="own"),
         Option("--with PACKAGE", "texts", "packages", keyword="packages", nested=False,
             help="Install this package too."),
         Option("--python PATH", "text", "packages", keyword="python", nested=False,
@@ -428,7 +429,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     image: Annotated[Image | None, Option("--image IMAGE", "text", "packages", label="Image",
         form="None", nested=False, help="Run in this container image: a name such as debian:12, or a file of "
         "`docker save`. With --project, the packages are the image's.",
-        seen_by="readers", compared="by_contents")] = None
+        seen_by="readers", compared="by_contents", braces="own")] = None
     share: Annotated[tuple[str, ...], Option("--share USER", "texts", "other",
         label="Shared with", form="Nobody", changeable=True, nested=False,
         help="Let this user, or `all`, forward the ports of --port. '' means nobody.",
@@ -472,7 +473,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     #: what the command's first word names; True = a script that a client up to 0.7 has put among the `inputs`
     script: Annotated[Script | bool, Option(seen_by="readers")] = False
     #: None = a task's argument is one value, and only `{}` stands for it
-    columns: Annotated[Columns | None, Option(seen_by="readers")] = None
+    columns: Annotated[Columns | None, Option(seen_by="readers", compared="by_contents")] = None
     #: what `function_pickle` refers to; None = not stated
     attachments: Annotated[Attached | None, Option(seen_by="nobody", compared="by_contents")] = None
     #: variables that functions do not inherit from their host
@@ -497,18 +498,24 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     each_file: Annotated[EachFile | None, Option("--each-file SOURCE/GLOB", "text", "files", label="For each of",
         not_in=_ATTENDED, scheduled=False, nested=False, help="Run a task for each file that matches in the results "
         "of a job or in a data set: job:42/shards/*.txt, data:corpus/**/*.txt. It gets only that file, at {}.",
-        seen_by="readers", compared="by_contents")] = None
+        seen_by="readers", compared="by_contents", braces="filled")] = None
     reuse: Annotated[bool, Option("--reuse", "switch", "files", label="Reuses results", not_in=("notebook",),
         nested=False, help="Do not run a task whose command, code and inputs equal those of an earlier one with "
         "this option: take its result. Tasks can then read only what they are given.", seen_by="everybody")] = False
     reads: Annotated[tuple[str, ...], Option("--reads PATH", "texts", "files", label="Reads", not_in=("notebook",),
         nested=False, help="Let tasks with --reuse read this file or directory of a shared disk. It counts by its "
-        "names, sizes and times. With {}, each task of a map has its own.", seen_by="readers")] = ()
+        "names, sizes and times. With {}, each task of a map has its own.", seen_by="readers", braces="filled")] = ()
     #: what names the tasks (item_names.py); the client fills in the default. Empty = their numbers, or their files
     by: Annotated[str, Option("--by COLUMN", "text", "files", label="Tasks named by", not_in=(*_ATTENDED, "cron"),
         scheduled=False, nested=False, help="Run a task for each value of this column, or of a text such as "
         "{sample}_{lane}. The value is the task's name, and the directory of its results.",
-        unset="the first columns that tell the rows apart", seen_by="readers", compared="never")] = ""
+        unset="the first columns that tell the rows apart", seen_by="readers", compared="never", braces="own")] = ""
+    #: set by the leader: the replacement strings, as they were typed, in the options of a map (submission/cells.py)
+    option_places: Annotated[tuple[str, ...], Option(seen_by="nobody", compared="by_contents")] = ()
+    #: It has no effect without `reuse`, which clients set beside it for a new job.
+    no_reuse: Annotated[bool, Option("--no-reuse", "switch", "files", label="Computes anew", not_in=("notebook",),
+        nested=False, copied=False, help="Like --reuse, but run every task, and then say which files differ from those "
+        "that it would have taken.", seen_by="everybody", compared="never")] = False
     # fmt: on
 
     def __post_init__(self) -> None:

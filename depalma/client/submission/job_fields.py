@@ -66,6 +66,8 @@ def new_job_fields(options: Mapping[str, Any]) -> dict[str, Any]:
     if AGENT_SOCKET in os.environ:  # Only tasks have it.
         numbers = *own_attempt(os.environ), os.environ.get("DEPALMA_FENCE", "")
         fields["parent"] = Parent(*(int(text) if text.isdecimal() else 0 for text in numbers))
+    if fields.get("no_reuse"):
+        fields.setdefault("reuse", True)
     fields.setdefault("user", os.environ.get(JOB_USER, login_name()))
     return fields
 
