@@ -73,5 +73,5 @@ class SchedulingPolicyMethods:
 
         What would be reused is told by `Graph.dry_run`, which sends the files.
         """
-        spec = specs.command_job(argv, indices=array, options={**options, "reuse": None}).spec
+        spec = specs.command_job(argv, indices=array, options={**options, "reuse": False}).spec
         return decoded((yield from submissions.trial(msgspec.to_builtins(spec))), TrialView)

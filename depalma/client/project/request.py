@@ -355,7 +355,8 @@ def paths_from_top(start: str, outputs: Sequence[str], checkpoint: str) -> dict[
     fields: dict[str, Any] = {}
     if start and outputs:
         escaped = re.sub(r"[*?[]", r"[\g<0>]", start)
-        fields["outputs"] = tuple(posixpath.normpath(posixpath.join(escaped, glob)) for glob in outputs)
+        joined = (posixpath.join(escaped, glob).replace("//}", "\0}") for glob in outputs)  # `{//}` has no empty part.
+        fields["outputs"] = tuple(posixpath.normpath(glob).replace("\0}", "//}") for glob in joined)
     if start and checkpoint:
         fields["checkpoint"] = posixpath.normpath(posixpath.join(start, checkpoint))
     return fields

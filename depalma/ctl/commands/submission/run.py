@@ -24,6 +24,7 @@ from depalma.ctl.render.failed_tasks import failure_report
 from depalma.ctl.render.job_ending import cause, ending, exit_code
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.render.working_directories import tell_directories
+from depalma.ctl.render.computed_anew import findings
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import job_spec, read_command
 from depalma.ctl.spec.flags import OPTION_GROUPS, main_spec_options, spec_options
@@ -248,6 +249,8 @@ def attend(session: CliSession, job: int, task: int = 0, *, explains_members: bo
             session.narrate(f"job {job} {view['state']}: {why}")
     elif view["tasks"]["reused"]:
         session.narrate(ending(view, with_reason=False))
+    for line in findings(session, view):
+        session.narrate(line)
     if gaps:
         incomplete = failures.Failure(clean("; ".join(gaps)), code=INCOMPLETE)
         if view["state"] == "succeeded":

@@ -38,6 +38,7 @@ from depalma.ctl.render.output import Column, is_read_at_terminal, plain_table, 
 from depalma.ctl.render.projects import image_lines, project_lines
 from depalma.ctl.render.ranking import reported_columns, with_parameters
 from depalma.ctl.render.text_format import ago, clean, duration, listed, moment, outage_text, size
+from depalma.ctl.render.computed_anew import findings
 from depalma.ctl.session import CliSession
 from depalma.model.machines.gpu_fractions import given
 from depalma.model.task_states import STATE_WORDS
@@ -259,6 +260,7 @@ def _print_job(
     where = working_directories.directories_of(session, job["id"])
     lines = [*_job_lines(job, where, only_task), *_most_used(session, job)]
     notes = working_directories.notes(session, job, where)
+    notes += findings(session, job)
     if only_task is None:
         notes[:0] = failure_report(session, job) if with_failures else []
     else:

@@ -17,6 +17,7 @@ from depalma.ctl.interruptions import watching
 from depalma.ctl.option_values import DURATION
 from depalma.ctl.render.eta import EtaLines, estimate, tasks_over
 from depalma.ctl.render.failed_tasks import failure_report, with_failure_groups
+from depalma.ctl.render.computed_anew import findings
 from depalma.ctl.render.job_ending import ending, exit_code
 from depalma.ctl.render.output import print_document, print_json
 from depalma.ctl.render.text_format import duration
@@ -102,7 +103,9 @@ def print_endings(session: CliSession, views: Sequence[JobViewJson]) -> None:
         for view in views:
             report, failure = failure_report(session, view), view["failure"]
             is_reason_told = failure is not None and view["reason"].endswith(failure["cause"])
-            session.narrate("\n".join([*report, ending(view, with_reason=not is_reason_told)]))
+            session.narrate(
+                "\n".join([*report, ending(view, with_reason=not is_reason_told), *findings(session, view)])
+            )
 
 
 @contextmanager

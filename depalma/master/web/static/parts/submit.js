@@ -180,6 +180,16 @@ function CopiedProgram({ job, values: { line, fillsQuotes, script }, change, pre
   `;
 }
 
+/** Offers to compute what the copy of a job with `--reuse` would take from earlier jobs. */
+function ComputeAnew({ values: { anew }, change }) {
+  return html`
+    <label class="below-field">
+      <input type="checkbox" checked=${Boolean(anew)} onChange=${({ target }) => change({ anew: target.checked })} />
+      ${" Compute anew, and compare with the earlier results"}
+    </label>
+  `;
+}
+
 /** A copy does not take over the readers of its job. */
 const withoutReaders = (job) => ({
   ...job,
@@ -194,20 +204,23 @@ export function submitLike(job, task) {
     title: task ? `Run task ${task.id} again` : `Run job ${job.id} again`,
     verb: "Submit",
     about: "The copy has the same files and variables. It waits only for jobs whose results it takes.",
-    lead: job.kind === "command" && ((form) => html`<${CopiedProgram} job=${job} ...${form} />`),
+    lead: (form) => html`
+      ${job.kind === "command" && html`<${CopiedProgram} job=${job} ...${form} />`}
+      ${job.asked.options?.some(({ field }) => field === "reuse") && html`<${ComputeAnew} ...${form} />`}
+    `,
     leadFields: [{ key: "command_line", label: "Command" }, { key: "line", label: "Command" }, { key: "script_text", label: "Script" }],
     fields: commonFirst(fields),
-    command(values, preview) {
+    command({ anew, ...values }, preview) {
       if (values.script !== undefined) return ""; // No command runs edits that no file has.
-      const copy = ["submit", "--like", (task ?? job).id, optionWords(edited(values))];
+      const copy = ["submit", "--like", (task ?? job).id, optionWords(edited(values)), flags({ "no-reuse": anew })];
       if (values.line === undefined) return ctl(copy);
       // Only the leader reads an edited command, so there is none to show until it has.
       return preview?.like_words.length ? ctl(copy, "--", preview.like_words) : "";
     },
-    request: ({ line, fillsQuotes, script, ...values }) => ({
+    request: ({ line, fillsQuotes, script, anew, ...values }) => ({
       path: `/v1/jobs/${job.id}/like`,
       body: {
-        changes: parseOptions(edited(values)),
+        changes: { ...parseOptions(edited(values)), ...(anew && { no_reuse: true }) },
         task: task?.index,
         command_line: line,
         fills_quotes: fillsQuotes,
