@@ -38,5 +38,10 @@ def test_run_again_says_what_is_reused(page, lab):  # noqa: F811
     expect(forecast).to_contain_text(f"2 tasks are reused from job {job}.Nothing runs.")
     expect(forecast).not_to_contain_text("echo")
 
+    page.get_by_label("Compute anew").check()
+    expect(forecast).to_contain_text(f"2 tasks are computed anew, instead of being reused from job {job}.")
+    expect(page.locator("dialog")).to_contain_text(f"--like {job} --no-reuse")
+    page.get_by_label("Compute anew").uncheck()
+
     page.locator("dialog").get_by_label("Command", exact=True).fill("echo other {}")
     expect(forecast).to_contain_text("The first task runs, unless it is reused:echo other a")

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from depalma.model.jobs import Columns, JobSpec
 from depalma.model.software.images import IMAGE_COMMAND
+from depalma.model.submission.cells import places_in_options
 from depalma.model.submission.map_template import count_places
 from depalma.model.submission.shell_lines import names_no_program, needs_shell, split_words, unquoted_part
 from depalma.model.submission.typed_commands import (
@@ -75,6 +76,11 @@ def with_values_of(
                 "or write { } for braces that are to stay"
             )
         takes_values = False
+    of_options = places_in_options(replace(copy, columns=columns, each_file=None, reads=()))
+    if not takes_values and earlier.option_places and of_options:
+        raise ValueError(
+            f"it takes no values, but --env or --output needs {of_options[0]}; use that in the command too"
+        )
     return replace(copy, columns=columns) if takes_values else replace(copy, columns=None, arguments=None)
 
 
