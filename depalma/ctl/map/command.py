@@ -201,6 +201,7 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
     session = ctx.find_object(CliSession)
     assert session is not None
     options["prints"] = any(options[name] for name in _PRINTING)
+    options["reuse"] |= options["no_reuse"]
     follows = bool(options["prints"] or options["log"] or options["halt"])
     waits = session.passes_job_code = options["wait"] or options["eta"] or follows
     _check_options(session, options, follows=follows)
