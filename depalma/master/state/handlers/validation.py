@@ -428,7 +428,7 @@ def _files_problem(spec: JobSpec) -> LogCommandRejected | None:
     if len(spec.outputs) > MAX_GLOBS or any(not glob or len(glob) > 1000 for glob in spec.outputs):
         return bad_field("outputs", list(spec.outputs), f"at most {MAX_GLOBS} globs of 1 to 1000 characters")
     for glob in spec.outputs:
-        if glob.startswith("/") or "\0" in glob or any(part in ("", ".", "..") for part in glob.split("/")):
+        if glob.startswith("/") or "\0" in glob or {"", ".", ".."} & {*glob.replace("//}", "}").split("/")}:
             return bad_field("outputs", glob, "paths below the scratch directory, with no '..', '.' or empty part")
     if spec.inputs is not None and not spec.inputs.digest:
         return bad_field("inputs", "no digest", "the digest of an archive that is a blob")
