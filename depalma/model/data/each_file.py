@@ -42,12 +42,6 @@ def lacks_cell(local_path: str, row: Row, headings: Row) -> bool:
     return any(not filled(f"{{{place['position'] or ''}}}", row, 0) for place in places)
 
 
-def files_name(spec: JobSpec, argument: bytes) -> str:
-    """Returns the directory of a task among the files of its job: its values as one path, which cannot lead out."""
-    row, _ = row_in(spec.columns or Columns(), argument.decode(errors="backslashreplace"))
-    return "/".join(part for value in row for part in value.split("/") if part not in ("", ".", ".."))
-
-
 def source_text(spec: JobSpec) -> str:
     """Returns the value of `--each-file` that a job has, or else `source_in_words`."""
     own, giver = spec.each_file, giver_of(spec)

@@ -81,7 +81,7 @@ def by_problem(by: str, columns: Columns) -> str:
 
 def names_problem(names: Iterable[str]) -> str:
     """Returns why these names cannot be the directories of different tasks; empty if they can."""
-    taken: dict[str, None] = {}
+    names = list(names)
     for name in names:
         if not name:
             return "an item has an empty name"
@@ -89,14 +89,21 @@ def names_problem(names: Iterable[str]) -> str:
             return f"the name {name[:60]!r}… has more than {MAX_NAME_BYTES} bytes or {_MAX_DEPTH} parts"
         if "\0" in name or name.partition("/")[0] == ".depalma":
             return f"{name!r} cannot be the name of a directory"
+    return clash_problem(names)
+
+
+def clash_problem(names: Iterable[str]) -> str:
+    """Returns which of these directories are the same or lie in each other; empty if none do."""
+    taken: dict[str, None] = {}
+    for name in names:
         if name in taken:
-            return f"two items have the name {name!r}"
+            return f"two items have the name {name[:MAX_NAME_BYTES]!r}"
         taken[name] = None
     for name in taken:
         parent = name
         while parent := parent.rpartition("/")[0]:
             if parent in taken:
-                return f"the results of {name!r} would lie among those of {parent!r}"
+                return f"the results of {name[:MAX_NAME_BYTES]!r} would lie among those of {parent[:MAX_NAME_BYTES]!r}"
     return ""
 
 

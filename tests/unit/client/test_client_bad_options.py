@@ -15,7 +15,7 @@ from depalma.client.methods.cluster import ClusterMethods
 from depalma.client.methods.hosts import HostMethods
 from depalma.client.methods.jobs import JobMethods, ids_of
 from depalma.client.methods.webhooks import WebhookMethods
-from depalma.client.submission import specs
+from depalma.client.submission import map_jobs, specs
 from depalma.client.submission.graphs import GraphError, specs_of
 from depalma.errors import ConfigError
 
@@ -60,8 +60,8 @@ BAD = [
     ("array", "true", "True given"),
     ("array", "5-1", "rises"),
     ("array", "[1]", "[1] given"),
-    ("arguments", "x", "'x' given; allowed: a list of texts"),
-    ("arguments", "[1, 2]", "1 given; allowed: texts (in quotes"),
+    ("arguments", "x", "a table in a file is given as csv"),
+    ("arguments", "[true]", "True given; allowed: texts"),
     ("cwd", "3", "3 given; allowed: a text or a path"),
     ("stdin", "3", "3 given; allowed: a text or a path"),
     ("priority", str(2**70), "allowed: a number of at most 64 bits"),
@@ -124,7 +124,7 @@ def test_words_about_texts_are_said_once():
 @pytest.mark.parametrize("array", [2, "5-6%1", 3])
 def test_an_array_beside_arguments_is_refused_and_not_forgotten(array: Any) -> None:
     with pytest.raises(ValueError, match=rf"^array: {array!r} given; allowed: no array beside arguments"):
-        specs.command_job(["echo", "{}"], indices=array, arguments=["a", "b", "c"], options={})
+        map_jobs.command_job(["echo", "{}"], {"array": array, "arguments": ["a", "b", "c"]})
 
 
 @pytest.mark.parametrize("given", ["x", "42", [1, 2], None, True, 1.5])

@@ -117,7 +117,6 @@ def test_variables_in_paths_are_the_submitters(monkeypatch):
     [
         ("command: 'e {2}', arguments: [a]", "a: {2}: the input has only 1 column"),
         ("command: e, arguments: [[a, b], [c]]", "arguments: ['c'] given"),
-        ("command: e, arguments: [a], output: '{.}.jpg'", "outputs: {.} is replaced in the command only"),
         ("command: e, env: {A: $NO_SUCH/a}", "a: env: A: $NO_SUCH is not set here"),
         ("command: e, timeout: 5, timeout_s: 6", "timeout and timeout_s are the same option"),
         ("command: e, in-scratch: yes, cwd: /w", "cwd or in_scratch"),

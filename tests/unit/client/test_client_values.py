@@ -16,7 +16,7 @@ import pytest
 from depalma.client import functions
 from depalma.client.executors.futures import LoneFuture, TaskFuture
 from depalma.client.results.task_outcome import original_error, value_of
-from depalma.client.submission import specs
+from depalma.client.submission import map_jobs, specs
 from depalma.client.submission.job_fields import fields_of
 from depalma.errors import JobCancelled, JobFailed, JobLost, JobTimeout, RemoteError
 from depalma.model import Payload
@@ -152,7 +152,7 @@ def test_a_function_by_reference_carries_no_pickle_and_runs_on_any_python() -> N
 
 
 def test_a_command_takes_an_array_or_arguments_and_no_single_string() -> None:
-    work = specs.command_job(["echo", "{}"], arguments=["ä", "b"], options={})
+    work = map_jobs.command_job(["echo", "{}"], {"arguments": ["ä", "b"]})
     assert (work.spec.count, work.arguments) == (2, ["ä".encode(), b"b"])
     work = specs.command_job(["true"], indices="5-9%2", options={})
     assert (work.spec.first_index, work.spec.count, work.spec.max_running) == (5, 5, 2)
@@ -277,7 +277,7 @@ def test_stdin_is_bytes_or_a_file_and_only_for_commands(tmp_path: Path) -> None:
     file = tmp_path / "in"
     file.write_bytes(b"words")
     assert specs.command_job(["cat"], options={"stdin": file}).stdin == b"words"
-    assert specs.command_job(["cat"], arguments=["a"], options={"stdin": b"more"}).stdin == b"more"
+    assert map_jobs.command_job(["cat"], {"arguments": ["a"], "stdin": b"more"}).stdin == b"more"
     with pytest.raises(ValueError, match=r"stdin: .*/nowhere: No such file or directory"):
         specs.command_job(["cat"], options={"stdin": tmp_path / "nowhere"})
     with pytest.raises(ValueError, match="stdin: given for a function; allowed: for commands"):
@@ -287,7 +287,7 @@ def test_stdin_is_bytes_or_a_file_and_only_for_commands(tmp_path: Path) -> None:
 def test_the_arguments_of_commands_may_be_numbers_and_paths() -> None:
     given = ["a", 3, 0.5, Path("data/a.csv")]
     expected = [b"a", b"3", b"0.5", b"data/a.csv"]
-    assert specs.command_job(["echo", "{}"], arguments=iter(given), options={}).arguments == expected
+    assert map_jobs.command_job(["echo", "{}"], {"arguments": iter(given)}).arguments == expected
     assert specs.packed_items("command", given) == expected
     for wrong in (None, True, b"a", [1]):
         with pytest.raises(ValueError, match="allowed: texts, numbers or paths"):

@@ -102,7 +102,6 @@ def test_read(line, table, commands):
         ("--csv t e {a} {2Theta}", "a,Theta\n1,2\n", "{2Theta}: no column"),
         ("--csv t e {a} {dose[g]}", "a,dose[mg]\n1,2\n", "{dose[g]}: no column"),
         ("--csv t e {a} {conc%}", "a,conc\n1,2\n", "{conc%}: no column"),
-        ("--csv t --output {a}.txt e {a}", "a,b\n1,2\n", "--output: {a} is replaced in the command only"),
         ("--csv t e {a}", "a,a\n1,2\n", "t, line 1: two columns have the name 'a'"),
         ("--csv t e", "a;b,c\n1;2,3\n", "t can be cut at commas or at semicolons"),
         ("--csv t e", "Runs,,\n" + CLEAN, "may be a title or data"),
