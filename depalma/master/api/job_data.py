@@ -7,14 +7,12 @@ from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
-from depalma import items
 from depalma.common.event_loop import Slices
-from depalma.common.files import names
+from depalma.master.api.item_checks import check_names
 from depalma.master.api.permissions import not_a_reader
-from depalma.master.api.problems import Problem, bad_field, shown
+from depalma.master.api.problems import Problem, bad_field
 from depalma.master.api.services import RequestContext
 from depalma.master.api.submission import check_spec, prepare_payload
-from depalma.master.blobs.service import BlobService
 from depalma.master.leader.job_outputs import NO_FILES, files_of, has_too_many_tasks, must_have_files
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import AddSchedule, AnyLogCommand, SubmitGraph, SubmitJob
@@ -23,7 +21,7 @@ from depalma.master.state.jobs import Job
 from depalma.master.state.queue.awaited_ends import end_of
 from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, versions_for
 from depalma.model.data.data_sets import DataSet, readers_of
-from depalma.model.data.each_file import MAX_FILES, files_name, lacks_tasks
+from depalma.model.data.each_file import lacks_tasks
 from depalma.model.jobs import (
     Columns,
     DataVersion,
@@ -81,6 +79,9 @@ async def spec_with_data_versions(api: RequestContext, spec: JobSpec, graph: Seq
         (spec,) = _with_followed_tasks(api.state.jobs, [spec])
     if spec.each_file is not None:
         spec = await _with_own_tree(api, spec, spec.each_file)
+    elif spec.by:
+        check_spec(spec)
+    await check_names(api.services.blobs, spec)
     _check_checkpoint(api, spec)
     for dependency in spec.after:
         if dependency.files:
@@ -102,7 +103,7 @@ async def _with_own_tree(api: RequestContext, spec: JobSpec, own: EachFile) -> J
         tree = await prepare_payload(tree, "each_file.tree", api.services.blobs)
     # Later jobs rely on `packed_from`, so only the leader sets it.
     own = replace(own, data=data, tree=tree, packed_from="")
-    return await _with_checked_tasks(api.services.blobs, replace(spec, each_file=own))
+    return await _with_checked_tasks(replace(spec, each_file=own))
 
 
 def _with_job_name(one: Dependency, graph: Sequence[JobSpec]) -> Dependency:
@@ -113,7 +114,7 @@ def _with_job_name(one: Dependency, graph: Sequence[JobSpec]) -> Dependency:
 
 def _takes_data(spec: JobSpec) -> bool:
     """Returns whether a job reads a data set, or the files or the checkpoint of another job, or may get tasks."""
-    if spec.each_file is not None or any(one.each for one in spec.after):
+    if spec.by or spec.each_file is not None or any(one.each for one in spec.after):
         return True
     return bool(spec.data) or takes_job_outputs(spec) or checkpoint_dependency(spec) is not None
 
@@ -201,30 +202,12 @@ def _states_no_tasks(spec: JobSpec) -> bool:
     return spec.kind == "command" and spec.arguments is None and not is_array
 
 
-async def _with_checked_tasks(blobs: BlobService, spec: JobSpec) -> JobSpec:
+async def _with_checked_tasks(spec: JobSpec) -> JobSpec:
     """Returns a spec whose command has the replacement strings of a map, after checking it. Errors: Problem."""
     spec = replace(spec, columns=spec.columns or Columns())
-    if (packed := spec.arguments) is not None:
-        if spec.count > MAX_FILES:
-            raise bad_field("arguments", f"{spec.count:,} tasks", f"at most {MAX_FILES:,} with files of their own")
-        await asyncio.to_thread(_check_names, spec, await blobs.read(packed.digest) if packed.digest else packed.inline)
     try:
         await asyncio.to_thread(template_of, spec)
         refuse_own_arguments(spec.line)
     except TemplateError as error:
         raise Problem("bad_field", f"{'line' if spec.line else 'argv'}: {error}") from None
     return spec
-
-
-def _check_names(spec: JobSpec, packed: bytes) -> None:
-    """Refuses arguments by which two tasks would have their results in one directory, or a task would have none."""
-    taken: set[str] = set()
-    why = "the results of a task with files of its own are kept under its values, as a path"
-    for position in range(spec.count):
-        name = files_name(spec, items.read(packed, position))
-        if problem := names.path_problem(name) or ("given twice" if name in taken else ""):
-            raise Problem("bad_field", f"arguments: {why}, and {shown(name)} is {problem}")
-        taken.add(name)
-    for name in taken:
-        for parent in taken.intersection(names.parents_of(name)):
-            raise Problem("bad_field", f"arguments: {why}, and {shown(name)} lies within {shown(parent)}")

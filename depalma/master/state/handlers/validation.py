@@ -201,8 +201,12 @@ def _each_file_problem(spec: JobSpec) -> LogCommandRejected | None:
     given = own.pattern or ", ".join(own.paths)
     if spec.kind != "command" or spec.open or spec.gang or (own.paths and spec.cwd):
         return bad_field("each_file", given, "only for a command in a scratch directory, without open, gang or hosts")
-    data = own.data or DataVersion("")
-    if len(own.paths) > MAX_GLOBS or _too_long([own.pattern, own.packed_from, data.name, data.user, *own.paths]):
+    data, texts = own.data or DataVersion(""), (*own.paths, *own.local_paths)
+    if (
+        len(texts) > 2 * MAX_GLOBS
+        or len(own.paths) > MAX_GLOBS
+        or _too_long([own.pattern, own.packed_from, data.name, data.user, *texts])
+    ):
         return bad_field("each_file", given, f"at most {MAX_GLOBS} paths and {_MAX_TEXT_BYTES} characters, no NUL")
     if own.tree is not None and (wrong := bad_digest("each_file.tree.digest", own.tree.digest)):
         return wrong
@@ -374,6 +378,8 @@ def _texts_problem(spec: JobSpec) -> LogCommandRejected | None:
         return bad_field("argv", list(spec.argv), f"at most {_MAX_TEXT_BYTES} characters together, no NUL")
     if _too_long([spec.line]):
         return bad_field("line", spec.line, f"at most {_MAX_TEXT_BYTES} characters, no NUL")
+    if _too_long([spec.by]):
+        return bad_field("by", spec.by, f"at most {_MAX_TEXT_BYTES} characters, no NUL")
     for key in spec.env:
         if not key or "=" in key:
             return bad_field("env", key and key.partition("=")[0] + "=...", "names that are not empty and have no '='")
