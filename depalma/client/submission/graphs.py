@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, NotRequired, TypedDict, Unpack
@@ -15,7 +16,7 @@ from depalma.client.jobs.handles import JobHandle
 from depalma.client.results.job_results import JobResults
 from depalma.client.submission import map_jobs, specs, submitting
 from depalma.client.submission.graph_entries import JobEntry, with_keywords, with_variables
-from depalma.client.submission.job_fields import NamedDependency, several
+from depalma.client.submission.job_fields import NamedDependency
 from depalma.client.submission.job_inputs import split_inputs
 from depalma.client.submission.specs import JobOptions, PreparedJob
 from depalma.errors import DepalmaError
@@ -56,18 +57,15 @@ class JobGraph:
         *,
         cwd: str = "",
         array: int | str | None = None,
-        arguments: Iterable[specs.CommandArgument | Sequence[specs.CommandArgument]] | None = None,
+        arguments: map_jobs.Arguments | None = None,
+        csv: str | os.PathLike[str] | None = None,
         literal_braces: bool = False,
         **options: Unpack[JobOptions],
     ) -> str:
-        """Adds a command job, see `Client.command`; returns its name.
-
-        With `arguments`, the command has the replacement strings of `depalmactl map`, such as `{/.}`. An argument that
-        is a list fills `{1}`, `{2}` and so on. With `literal_braces`, only `{}` is replaced.
-        """
+        """Adds a command job, see `Client.command`; returns its name."""
         dependencies, options_left = _split(name, dict(options))
         options_left |= {"cwd": cwd, "array": array, "arguments": arguments, "literal_braces": literal_braces}
-        prepared = map_jobs.command_job(argv, options_left)
+        prepared = map_jobs.command_job(argv, options_left | {"csv": csv})
         return self._add(name, prepared, dependencies)
 
     def map(
@@ -187,9 +185,6 @@ def specs_of(document: object, defaults: Mapping[str, Any] | None = None) -> dic
         dependencies, options = _split(name, values)
         options = _with_defaults(options, defaults or {})
         try:
-            if options.get("arguments") is not None:  # YAML would have turned 1.10 into 1.1, and 010 into 8
-                for row in map_jobs.rows_of(options["arguments"]):
-                    several("arguments", row, str)
             prepared = map_jobs.command_job(command, options, is_line=is_line)
             # The dependencies were checked when they were read, and may still have names in place of ids.
             msgspec.convert(msgspec.to_builtins(prepared.spec) | {"after": ()}, type=type(prepared.spec))
