@@ -9,21 +9,20 @@ from msgspec.structs import replace
 
 from depalma.common.event_loop import Slices, in_slices
 from depalma.master.api.followers import Followers
+from depalma.master.api.item_checks import check_names
 from depalma.master.api.join_limits import check_growth, check_limits
 from depalma.master.api.permissions import not_a_reader
 from depalma.master.api.problems import Problem, bad_field
 from depalma.master.api.services import RequestContext
 from depalma.master.api.submission import check_spec, prepare_payload
-from depalma.master.blobs.service import BlobService
 from depalma.master.leader.job_outputs import NO_FILES, has_files, must_have_files
-from depalma.master.leader.pairing import named_rows
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import AddSchedule, AddTasks, AnyLogCommand, SubmitGraph, SubmitJob
 from depalma.master.state.handlers.validation import spec_problem
 from depalma.master.state.queue.awaited_ends import end_of
 from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, versions_for
 from depalma.model.data.data_sets import DataSet, readers_of
-from depalma.model.data.each_file import MAX_FILES, lacks_tasks
+from depalma.model.data.each_file import lacks_tasks
 from depalma.model.jobs import (
     Columns,
     DataVersion,
@@ -33,7 +32,6 @@ from depalma.model.jobs import (
     checkpoint_dependency,
     takes_job_outputs,
 )
-from depalma.model.submission.item_names import names_problem
 from depalma.model.submission.map_template import TemplateError, refuse_own_arguments
 from depalma.model.submission.typed_commands import template_of
 
@@ -83,6 +81,9 @@ async def _with_versions(api: RequestContext, spec: JobSpec, graph: Sequence[Job
     """
     if spec.each_file is not None:
         spec = await _with_own_tree(api, spec, spec.each_file)
+    elif spec.by:
+        check_spec(spec)
+    await check_names(api.services.blobs, spec)
     await check_limits(api, spec, graph)
     _check_checkpoint(api, spec)
     for dependency in spec.after:
@@ -105,7 +106,7 @@ async def _with_own_tree(api: RequestContext, spec: JobSpec, own: EachFile) -> J
         tree = await prepare_payload(tree, "each_file.tree", api.services.blobs)
     # Later jobs rely on `packed_from`, so only the leader sets it.
     own = replace(own, data=data, tree=tree, packed_from="")
-    return await _with_checked_tasks(api.services.blobs, replace(spec, each_file=own))
+    return await _with_checked_tasks(replace(spec, each_file=own))
 
 
 def _with_job_name(one: Dependency, graph: Sequence[JobSpec]) -> Dependency:
@@ -116,7 +117,7 @@ def _with_job_name(one: Dependency, graph: Sequence[JobSpec]) -> Dependency:
 
 def _takes_data(spec: JobSpec) -> bool:
     """Returns whether a job reads a data set, or the files or the checkpoint of another job, or may get tasks."""
-    if spec.each_file is not None or (spec.by and spec.arguments is None) or any(one.each for one in spec.after):
+    if spec.by or spec.each_file is not None or any(one.each for one in spec.after):
         return True
     return bool(spec.data) or takes_job_outputs(spec) or checkpoint_dependency(spec) is not None
 
@@ -175,22 +176,12 @@ async def _version_of(api: RequestContext, wanted: DataVersion) -> DataVersion:
     return replace(wanted, tree=await prepare_payload(tree, f"data set {wanted.name}", api.services.blobs))
 
 
-async def _with_checked_tasks(blobs: BlobService, spec: JobSpec) -> JobSpec:
+async def _with_checked_tasks(spec: JobSpec) -> JobSpec:
     """Returns a spec whose command has the replacement strings of a map, after checking it. Errors: Problem."""
     spec = replace(spec, columns=spec.columns or Columns())
-    if (packed := spec.arguments) is not None:
-        if spec.count > MAX_FILES:
-            raise bad_field("arguments", f"{spec.count:,} tasks", f"at most {MAX_FILES:,} with files of their own")
-        await asyncio.to_thread(_check_names, spec, await blobs.read(packed.digest) if packed.digest else packed.inline)
     try:
         await asyncio.to_thread(template_of, spec)
         refuse_own_arguments(spec.line)
     except TemplateError as error:
         raise Problem("bad_field", f"{'line' if spec.line else 'argv'}: {error}") from None
     return spec
-
-
-def _check_names(spec: JobSpec, packed: bytes) -> None:
-    """Refuses arguments by which two tasks would have their results in one directory, or a task would have none."""
-    if problem := names_problem(row.name for row in named_rows(spec, packed)):
-        raise Problem("bad_field", f"arguments: the results of tasks with files of their own need names, but {problem}")
