@@ -50,9 +50,8 @@ def _dependency_of_task(state: ClusterState, spec: JobSpec, dependency: Dependen
 
     Tasks find their partner in the source job by index. Where that would fail for the copy, the partner is named.
     """
-    if (
-        dependency.each and not dependency.by_name and spec.indices
-    ):  # Both jobs have the same gaps, and the copy has others.
+    if dependency.each and not dependency.by_name and spec.indices:
+        # Both jobs have the same gaps, and the copy has others.
         same_place = dependency.files and posixpath.normpath(f"{dependency.files}/{spec.indices[task]}")
         return replace(dependency, each=False, task=task, files=same_place)
     source = state.jobs.get(dependency.job)
