@@ -197,7 +197,7 @@ def _grouped(columns: Columns, rows: list[Row], texts: Texts, template: Template
     if len(groups.members) > MAX_FILES:
         raise BadItems(f"by: there are {len(groups.members):,} values; at most {MAX_FILES:,} tasks can have names")
     options = " ".join([texts.by_in_braces(), *texts.own_inputs, *texts.others])
-    used = [*template.places, *REPLACEMENT.finditer(with_positions(options, columns.names))]
+    used = [*template.places.values(), *REPLACEMENT.finditer(with_positions(options, columns.names))]
     positions = {int(place["position"] or 0) for place in used if place[0] not in ("{#}", "{%}")}
     for place in groups.mixed:
         if positions & {0, place + 1, place - columns.count}:
