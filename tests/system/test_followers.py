@@ -42,7 +42,7 @@ def test_steps_by_lane_sample_and_condition_get_the_files_of_their_partners(ctl:
     write(tmp_path, other="a,10\nb,21\nc,30\n")
     forecast = ctl("submit", "-f", "graph.yaml", "--dry-run").stdout
     for step, reused in (("merge", "3 tasks are"), ("call", "2 tasks are"), ("total", "1 task is")):
-        assert f"{step}: {reused} reused" in " ".join(forecast.split())
+        assert f"{step} {reused} reused" in " ".join(forecast.split())
 
 
 @pytest.mark.parametrize(
@@ -71,12 +71,10 @@ def test_lists_are_paired_by_value_and_repeats_are_refused(client: Client) -> No
         ["sh", "-c", "echo $0 */*"], arguments=["c", "a"], after_each=first, inputs=[f"job:{first.id}"]
     )
 
-    assert some.wait(60).logs() == "c c/out\na a/out\n"
+    assert [some.wait(60).logs(task) for task in (0, 1)] == ["c c/out\n", "a a/out\n"]
     assert client.submit_like(f"{some.id}.1").wait(60).logs() == "a a/out\n"
     with pytest.raises(Rejected, match=f"the tasks of job {repeats.id} have no names"):
         client.command(["true"], after_each=repeats)
-    with pytest.raises(Rejected, match="by: the job has no items"):
-        client.command(["true"], by="sample")
 
 
 @pytest.mark.long

@@ -41,9 +41,6 @@ class Followers:
             except ValueError as error:
                 raise self._refusal(job, error) from None
             await slices.pause_if_due()
-        for job, spec in self._specs.items():
-            if spec.by and not _has_items(spec):
-                raise self._refusal(job, "by: the job has no items: no arguments, table or files, and follows none")
         return list(self._specs.values())
 
     async def check_items(self) -> None:
@@ -89,7 +86,7 @@ class Followers:
     def _label_of(self, job: int) -> str:
         return (self._specs[job].name or f"jobs.{-1 - job}") if job < 0 else f"job {job}"
 
-    def _refusal(self, job: int, why: object) -> Problem:
+    def _refusal(self, job: int, why: Exception) -> Problem:
         return Problem("bad_field", f"{self._label_of(job)}: {why}" if self._is_graph else str(why))
 
 

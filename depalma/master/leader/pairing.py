@@ -10,7 +10,7 @@ from depalma.master.blobs.service import BlobService
 from depalma.master.state.jobs import Job
 from depalma.master.state.pairs import Pairing, PairTable
 from depalma.model import JobSpec, Payload
-from depalma.model.data.each_file import MAX_FILES, giver_of, lacks_tasks
+from depalma.model.data.each_file import giver_of, lacks_tasks
 from depalma.model.jobs import Columns
 from depalma.model.submission.followers import Items, items_of_follower, partners
 from depalma.model.submission.item_names import namer
@@ -58,11 +58,9 @@ class Pairer:
         """Returns the items of a job. Those of a follower without tasks are known after `tables`."""
         if job not in self._items:
             spec, label = self._spec_of(job), self._label_of(job)
-            if spec.count > MAX_FILES:
-                raise NoPartners(f"{label} has {spec.count:,} tasks, and at most {MAX_FILES:,} can be paired by name")
             stored = spec.arguments or Payload()
             packed = await self._blobs.read(stored.digest) if stored.digest else stored.inline
-            self._items[job] = Items(label, spec, await asyncio.to_thread(named_rows, spec, packed))
+            self._items[job] = Items(label, spec, await asyncio.to_thread(_named_rows, spec, packed))
         return self._items[job]
 
 
@@ -82,7 +80,7 @@ def _label(job: int, spec: JobSpec) -> str:
     return spec.graph.step if spec.graph else f"job {job}"
 
 
-def named_rows(spec: JobSpec, packed: bytes) -> list[NamedRow]:
+def _named_rows(spec: JobSpec, packed: bytes) -> list[NamedRow]:
     """Returns the cells and the name of each task of a job that `has_names`."""
     columns = spec.columns or Columns()
     name_of = namer(spec.by, columns)

@@ -75,9 +75,10 @@ def partners(own: Items, other: Items, *, takes_all: bool) -> tuple[list[int], b
     Errors: ValueError for a task without a partner, and with `takes_all` for an item that is nobody's partner.
     """
     by, is_shared = own.spec.by, False
-    if _can_name(own, other):
+    are_named_alike = by == other.spec.by and _has_only_headings(by, own.columns)  # The names need not be made again.
+    if not are_named_alike and _can_name(own, other):
         named, groups = own, groups_of(by, other.columns, other.rows).members
-    elif _has_only_headings(other.spec.by, other.columns) and _can_name(other, own):
+    elif not are_named_alike and _has_only_headings(other.spec.by, other.columns) and _can_name(other, own):
         named, groups, is_shared = other, groups_of(other.spec.by, own.columns, own.rows).members, True
     else:
         named, groups = own, {row.name: [position] for position, row in enumerate(other.rows)}

@@ -20,11 +20,11 @@ from depalma.ctl.commands.sessions.forward import forwarded_ports
 from depalma.ctl.follow_output import follow_task
 from depalma.ctl.interactive import attend_terminal, run_interactive, submit_detached, wants_terminal, with_terminal
 from depalma.ctl.interruptions import attending
+from depalma.ctl.render.computed_anew import findings
 from depalma.ctl.render.failed_tasks import failure_report
 from depalma.ctl.render.job_ending import cause, ending, exit_code
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.render.working_directories import tell_directories
-from depalma.ctl.render.computed_anew import findings
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import job_spec, read_command
 from depalma.ctl.spec.flags import OPTION_GROUPS, main_spec_options, spec_options

@@ -16,6 +16,7 @@ from depalma.ctl.commands.files.checkpoint import checkpoint_rows
 from depalma.ctl.commands.watching import report
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render import gpus, working_directories
+from depalma.ctl.render.computed_anew import findings
 from depalma.ctl.render.csv_output import CSV_FORMATS, OUTPUT_WITH_CSV
 from depalma.ctl.render.failed_tasks import (
     advice_on_limit,
@@ -38,7 +39,6 @@ from depalma.ctl.render.output import Column, is_read_at_terminal, plain_table, 
 from depalma.ctl.render.projects import image_lines, project_lines
 from depalma.ctl.render.ranking import reported_columns, with_parameters
 from depalma.ctl.render.text_format import ago, clean, duration, listed, moment, outage_text, size
-from depalma.ctl.render.computed_anew import findings
 from depalma.ctl.session import CliSession
 from depalma.model.machines.gpu_fractions import given
 from depalma.model.task_states import STATE_WORDS

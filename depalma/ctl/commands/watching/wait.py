@@ -15,9 +15,9 @@ from depalma.ctl import failures, ids
 from depalma.ctl.command import command
 from depalma.ctl.interruptions import watching
 from depalma.ctl.option_values import DURATION
+from depalma.ctl.render.computed_anew import findings
 from depalma.ctl.render.eta import EtaLines, estimate, tasks_over
 from depalma.ctl.render.failed_tasks import failure_report, with_failure_groups
-from depalma.ctl.render.computed_anew import findings
 from depalma.ctl.render.job_ending import ending, exit_code
 from depalma.ctl.render.output import print_document, print_json
 from depalma.ctl.render.text_format import duration
