@@ -167,7 +167,8 @@ async def planned_job(api: Api, request: web.Request, spec: JobSpec) -> tuple[Jo
         if reuse.reused and reuse.tasks == spec.count > 1:
             # Only the others need a host, and a forecast of their start asks only how many they are.
             left = max(spec.count - reuse.reused, spec.gang, 1)
-            spec = replace(spec, count=left, indices=spec.indices[:left], arguments=None, columns=None, each_file=None)
+            spec = replace(spec, count=left, indices=spec.indices[:left])
+            spec = replace(spec, arguments=None, columns=None, each_file=None, by="")
     await services.barrier()
     command = await api.tried(SubmitJob(idempotency_key(request), spec, now()))
     assert isinstance(command, SubmitJob)

@@ -204,6 +204,9 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
         has_default_name = job.spec.kind == "command" and job.spec.name in (_name_for(job.spec), *job.spec.argv[:1])
         if has_default_name and "name" not in changes and _name_for(spec) != job.spec.name:
             spec = replace(spec, name=_name_for(spec))
+    has_other_items = changes.keys() & {"arguments", "each_file", "hosts"} or not (spec.arguments or spec.each_file)
+    if has_other_items and "by" not in changes:  # The earlier one need not tell these apart.
+        spec = replace(spec, by="")
     if "inputs" in changes and spec.script is True and not changes.get("script"):
         raise Problem("bad_field", f"the script of job {job.id} is among its inputs; to replace these, name it again")
     if wanted.script_text is not None:
