@@ -247,9 +247,16 @@ def _show_tasks(
     if any(task.get("array_index") is not None for task in tasks):
         columns.insert(1, Column("INDEX", lambda task: task["array_index"], right=True))
         numbers = [column for column in numbers if column.heading != "ARRAY_INDEX"]
+    if is_read_at_terminal(session) and any(map(_has_other_name, tasks)):  # Scripts read columns by position.
+        columns.insert(1, Column("NAME", lambda task: task["files_name"], cut=True))
     show_rows(session, tasks[:limit], [*columns, *numbers, reason], key="id")
     if len(tasks) > limit:
         session.narrate(f"these are the first {limit} tasks; --limit and --tasks STATE show others")
+
+
+def _has_other_name(task: TaskWithParameters) -> bool:
+    """Returns whether a task has a name that the columns of its parameters do not show."""
+    return task.get("files_name", "") not in ("", *map(str, task.get("parameters", {}).values()))
 
 
 def _print_job(
