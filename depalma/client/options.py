@@ -150,8 +150,8 @@ class JobOptions(ChangeOptions, total=False):
     `hf://ORG/NAME[@REVISION]` is a model of the Hugging Face Hub, and `/PATTERN` after that takes only some of its
     files. Default: none."""
     each_file: str
-    """For a command: a task for each file that matches in the results of a job or in a data set, such as
-    `"job:split/shards/*.txt"` or `"data:corpus/**/*.txt"`. It gets only that file, at `{}`. Default: none."""
+    """For a command: a task for each file that matches here, in the results of a job or in a data set: `"raw/*.fq"`,
+    `"job:split/shards/*.txt"`, `"data:corpus/**/*.txt"`. It gets only that file, at `{}`. Default: none."""
     by: str
     """For a command with items: the column, or a text such as `"{sample}_{lane}"`, for each value of which there is a
     task. The value is the task's name. Default: the first columns that tell the rows apart."""

@@ -498,7 +498,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
         "with a minus, as in -accuracy, the highest.", seen_by="readers", compared="never")] = ""
     each_file: Annotated[EachFile | None, Option("--each-file SOURCE/GLOB", "text", "files", label="For each of",
         not_in=_ATTENDED, scheduled=False, nested=False, help="Run a task for each file that matches in the results "
-        "of a job or in a data set: job:42/shards/*.txt, data:corpus/**/*.txt. It gets only that file, at {}.",
+        "of a job, in a data set, or with `map` here: job:42/shards/*.txt, data:corpus/**/*.txt, 'raw/*.fq'. "
+        "It gets only that file, at {}.",
         seen_by="readers", compared="by_contents")] = None
     reuse: Annotated[bool, Option("--reuse", "switch", "files", label="Reuses results", not_in=("notebook",),
         nested=False, help="Do not run a task whose command, code and inputs equal those of an earlier one with "

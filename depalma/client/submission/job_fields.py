@@ -256,7 +256,8 @@ def _each_file(name: str, given: Any) -> tuple[EachFile, Dependency | None]:
     match = re.fullmatch(r"(job|data):([^/]+)/(.+)", given) if isinstance(given, str) else None
     giver = _on_job(match[2], gives_tasks=True) if match and match[1] == "job" else None
     if match is None or (match[1] == "job" and giver is None):
-        raise bad_option(name, given, "a job or a data set and a pattern, as in job:42/*.txt or data:corpus/**/*.txt")
+        allowed = "a job or a data set and a pattern, as in job:42/*.txt or data:corpus/**/*.txt"
+        raise bad_option(name, given, f"{allowed}; in `map` and in graphs also a pattern of local files")
     pattern = posixpath.normpath(match[3]) + "/" * match[3].endswith("/")
     return EachFile(pattern=pattern, data=None if giver else DataVersion(match[2])), giver
 
