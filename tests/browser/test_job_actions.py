@@ -142,7 +142,7 @@ def test_a_job_that_has_yet_to_find_its_tasks_does_not_count_them(page: Page, la
     source = lab.submit("split", hold=True, outputs=["shards"])
     after = [{"job": source, "gives_tasks": True}]
     visit(page, f"/jobs/{lab.submit('count', 'wc', '{}', after=after, each_file={'pattern': 'shards/*'})}")
-    expect(page.get_by_role("heading", name="A task for each file")).to_be_visible()
+    expect(page.get_by_role("heading", name="A task for each item")).to_be_visible()
     expect(page.locator("main")).not_to_contain_text("1 task")
 
 

@@ -47,7 +47,7 @@ def test_rows_and_tabs_name_the_file_of_each_task(page, steps, screen):  # noqa:
 
     names = [f"shards/{LONG_NAME}", "shards/b.txt"]
     tabs = [f"{each}.{index} {name}" for index, name in enumerate(names)]
-    expect(page.get_by_role("table", name="Tasks").locator("td[data-title=File]")).to_have_text(names)
+    expect(page.get_by_role("table", name="Tasks").locator("td[data-title=Name]")).to_have_text(names)
     expect(page.get_by_role("group", name="Task", exact=True).get_by_role("button")).to_have_text(tabs)
     expect(fact(page, "For each of")).to_have_text(f"the files shards/*.txt of job {split}")
     too_wide = "(parts) => parts.filter((part) => part.scrollWidth > part.clientWidth).length"

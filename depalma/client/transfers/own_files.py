@@ -84,7 +84,8 @@ def _sources(each_file: EachFile, items: Items, numbers: Iterable[int]) -> dict[
             if lacks_cell(local, row, headings):
                 continue
             path = filled(local, local_row, 0, headings)
-            name = posixpath.normpath(filled(inside, row, 0, headings))
+            is_same = inside == local and row == local_row
+            name = posixpath.normpath(path if is_same else filled(inside, row, 0, headings))
             if problem := names.path_problem(name):
                 other = f"in/{local[max(local.find('{'), 0) :]}"
                 raise ArchiveError(

@@ -65,13 +65,16 @@ export const TASK = {
   ran: { title: "Run time", class: "figure muted", cell: (task) => elapsed(task.started_at, task.finished_at) },
 };
 
-/** Where a job has a task for each file, their names take the room of the minor columns, and on a phone a line. */
+/** So many characters of an item's name fit beside all other columns. */
+const SHORT_NAME = 12;
+
+/** Long names of items, such as paths, take the room of the minor columns, and on a phone a line. */
 function TaskTable({ columns: [name, ...others], rows, ...table }) {
-  const hasFiles = rows.some((task) => task.files_name);
-  const file = { title: "File", class: "own-file", cell: (task) => html`<code>${task.files_name}</code>` };
-  const major = others.filter((column) => !column?.class?.includes("minor"));
-  const columns = hasFiles ? [name, file, ...major] : [name, ...others];
-  return html`<${Table} ...${table} columns=${columns} rows=${rows} rowKey="id" stacked=${hasFiles} />`;
+  const longest = Math.max(0, ...rows.map((task) => task.files_name?.length ?? 0));
+  const item = longest > 0 && { title: "Name", class: "own-file", cell: (task) => html`<code>${task.files_name}</code>` };
+  const shown = longest > SHORT_NAME ? others.filter((column) => !column?.class?.includes("minor")) : others;
+  const columns = [name, ...(item ? [item] : []), ...shown];
+  return html`<${Table} ...${table} columns=${columns} rows=${rows} rowKey="id" stacked=${longest > 0} />`;
 }
 
 const STATES = [
@@ -120,7 +123,7 @@ export function TaskRows({ job }) {
     cell: (task) => html`<${Attempts} task=${task} since=${since} until=${until} />`,
   };
   const columns = [TASK.name, TASK.state, TASK.host, timeline, TASK.ran];
-  if (job.awaits_tasks) return html`<${Card} title="A task for each file"><p class="muted">They are not known yet.</p><//>`;
+  if (job.awaits_tasks) return html`<${Card} title="A task for each item"><p class="muted">They are not known yet.</p><//>`;
   return html`
     <${Card} title=${countOf(job.tasks.total, "task")} tools=${html`<${Counts} counts=${job.tasks} states=${COUNTED} />`}>
       ${loaded(view, ({ tasks }) => html`<${TaskTable} label="Tasks" columns=${columns} rows=${tasks} />`)}
