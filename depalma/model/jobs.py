@@ -97,6 +97,7 @@ class DataVersion(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields
     user: str = ""  #: whose data set it is
     path: str = ""  #: where tasks find it; empty = under its name
     hub: HubPin | None = None  #: for a name that begins with `hf://`; the client fills in this and `tree`
+    made_by: Dependency | None = None  #: the job or task whose files this version is; None = it was uploaded
 
     @property
     def needs_pin(self) -> bool:

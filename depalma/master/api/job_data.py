@@ -165,7 +165,7 @@ async def _version_of(api: RequestContext, wanted: DataVersion) -> DataVersion:
         if wanted.version not in (0, newest.version):
             raise bad_field("data.version", wanted.version, f"the newest one ({newest.version}), or leave it out")
         tree = newest.tree
-        wanted = replace(wanted, version=newest.version, user=newest.user)
+        wanted = replace(wanted, version=newest.version, user=newest.user, made_by=newest.made_by)
     if wanted.tree is None or wanted.hub is None:  # Files from the hub have no owner, and are checked as a blob.
         check_reader(api, wanted)
     # This also keeps the blob from being collected if the data set is removed before the job is in the log.

@@ -112,7 +112,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         "python git_commit git_dirty has_build_settings is_partial",
         nobody="origins",
     ),
-    DataVersion: _seen_by(readers="name version tree user path hub"),
+    DataVersion: _seen_by(readers="name version tree user path hub made_by"),
     HubPin: _seen_by(readers="commit listing private pattern"),
     Image: _seen_by(readers="reference digest platforms packages interpreter python skips_entry_point samples"),
     PlatformImage: _seen_by(readers="machine", owner="layers env entry_point command working_directory user"),

@@ -87,12 +87,12 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, VersionAdded(applied.value), status=201, version=applied.version)
 
 
-async def _add(api: Api, request: web.Request, wanted: DataSetToAdd) -> Applied:
+async def _add(api: Api, request: web.Request, wanted: DataSetToAdd, made_by: Dependency | None = None) -> Applied:
     """Validates a data set, makes its tree durable, and commits it as the next version of its name."""
     user = await _owner_to_change(api, wanted.name)
     command = AddDataSet(
         idempotency_key(request), wanted.name, user, wanted.tree, wanted.files, wanted.size_bytes, now(),
-        _name_of_caller(api), wanted.force or None,
+        _name_of_caller(api), wanted.force or None, made_by,
     )  # fmt: skip
     wrong = data_set_problem(command)
     if wrong is not None:
@@ -117,7 +117,7 @@ async def add_from_job(api: Api, request: web.Request) -> web.StreamResponse:
     if tree.pending:
         return api.reply(request, JobAdded(pending=True), status=202)
     stored = DataSetToAdd(name, Payload(digest=tree.digest), tree.files, tree.files_bytes, wanted.force)
-    applied = await _add(api, request, stored)
+    applied = await _add(api, request, stored, Dependency(wanted.job, task=wanted.task))
     assert isinstance(applied.value, int)
     added = JobAdded(version=applied.value, files=tree.files, size_bytes=tree.files_bytes)
     return api.reply(request, added, status=201, version=applied.version)

@@ -51,6 +51,7 @@ def add_data_set(state: ClusterState, command: AddDataSet) -> Applied | LogComma
             user=command.user,
             readers=() if newest is None else newest.readers,
             login="" if command.user else command.by,
+            made_by=command.made_by,
         )
         _update_schedules(state, newest)
         state.events.add("data.added", command.at, detail={"name": newest.name, "version": newest.version})
@@ -79,7 +80,7 @@ def _update_schedules(state: ClusterState, newest: DataSet) -> None:
             # After a removal the name may have gone to a user whose data this schedule must not read.
             if used.name == newest.name and used.user == newest.user:
                 data = list(schedule.spec.data)
-                data[position] = replace(used, version=newest.version, tree=newest.tree)
+                data[position] = replace(used, version=newest.version, tree=newest.tree, made_by=newest.made_by)
                 schedule.spec = replace(schedule.spec, data=tuple(data))
 
 
