@@ -48,6 +48,7 @@ COMMANDS = {
         "usage": Entry(
             "commands.administration.usage:usage", "Show what jobs and users have used, and what to ask for"
         ),
+        "origin": Entry("commands.watching.origin:origin", "Show how a file or a result was made"),
         "events": Entry("commands.watching.events:events", "Show what happened, and who changed what"),
         "load": Entry("commands.machines.load:load", "Show the load of the hosts"),
         "ps": Entry("commands.machines.hosts:ps", "List the processes of running tasks"),

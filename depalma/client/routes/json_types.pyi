@@ -255,6 +255,7 @@ class DataSetViewJson(TypedDict, total=False):
     user: str
     readers: list[str]
     login: str
+    made_by: DependencyJson | None
     hosts: list[str]
 
 class DataVersionJson(TypedDict, total=False):
@@ -264,6 +265,7 @@ class DataVersionJson(TypedDict, total=False):
     user: str
     path: str
     hub: HubPinJson | None
+    made_by: DependencyJson | None
 
 class DependencyJson(TypedDict, total=False):
     job: int
@@ -346,6 +348,12 @@ class FileChangeJson(TypedDict, total=False):
     removed: int
     diff: str
     note: str
+
+class FileMatchJson(TypedDict, total=False):
+    job: int
+    task: int
+    path: str
+    finished_at: float
 
 class FunctionJobJson(TypedDict, total=False):
     id: int
@@ -1123,6 +1131,39 @@ class OrderViewJson(TypedDict, total=False):
     users: list[ShareViewJson]
     quotas: list[QuotaViewJson]
 
+class OriginRunJson(TypedDict, total=False):
+    job: int
+    tasks: int
+    started_at: float | None
+    finished_at: float | None
+
+class OriginStepJson(TypedDict, total=False):
+    id: int
+    standing: str
+    takes: list[int]
+    waited_for: list[int]
+    name: str
+    user: str
+    state: str
+    graph: GraphStepJson | None
+    command: str
+    tasks: TaskCountsJson
+    indices: list[int] | None
+    item: str
+    argument: str
+    parameters: dict[str, str]
+    runs: list[OriginRunJson]
+    data: list[DataVersionJson]
+    each_file: str
+    inputs: PayloadJson | None
+    input_names: list[str]
+    reads: list[str]
+    cwd: str
+    project: ProjectJson | None
+    image: ImageJson | None
+    code_index: int
+    variables: list[str]
+
 class OutageJson(TypedDict, total=False):
     task: str
     host: str
@@ -1311,6 +1352,12 @@ class RatesViewJson(TypedDict, total=False):
 class ResultFileJson(TypedDict, total=False):
     name: str
     size_bytes: int
+
+class ResultOriginJson(TypedDict, total=False):
+    steps: list[OriginStepJson]
+    matches: list[FileMatchJson]
+    match_count: int
+    unsearched: int
 
 class RetriedJson(TypedDict, total=False):
     hosts: list[str]

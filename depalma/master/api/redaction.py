@@ -31,6 +31,7 @@ from depalma.model import (
     TaskView,
 )
 from depalma.model.api.job_views import WhyWaiting
+from depalma.model.api.origin_views import OriginStep
 from depalma.model.api.quotes import NO_QUOTES
 from depalma.model.api.users import HIDDEN
 from depalma.model.api.visibility import AUDIENCES, VARIABLES, Audience, audience_of
@@ -170,7 +171,7 @@ class Redaction:
 
 
 #: These views need no redaction: their handlers make them only of jobs that the caller may read.
-_OF_READABLE_JOBS = (RankedTask,)
+_OF_READABLE_JOBS = (RankedTask, OriginStep)
 _RULES: dict[type, Callable[[Redaction, Any], object]] = {
     **dict.fromkeys(AUDIENCES.keys() - _OF_READABLE_JOBS, Redaction._of_job_in_path),
     JobSpec: Redaction._spec,
