@@ -83,13 +83,15 @@ VARIABLES = frozenset({(JobSpec, "env"), (PlatformImage, "env")})
 AUDIENCES: dict[type, dict[str, Audience]] = {
     # The specification of a job. Views show the paths of a submission to readers, in fields of their own.
     JobSpec: {option.field: Audience[option.seen_by.upper()] for option in OPTIONS.values() if option.seen_by},
-    Columns: _seen_by(readers="count names in_rows literal_braces"),
+    Columns: _seen_by(readers="count names in_rows literal_braces mixed"),
     # Views name the data set to readers, in a text of their own.
     EachFile: _seen_by(readers="paths pattern", owner="tree", nobody="data packed_from"),
     Attached: _seen_by(nobody="code data"),
     Alternative: _seen_by(everybody="cpus memory_bytes gpus resources gpu_memory_bytes gpu_model"),
     Dependency: _seen_by(
-        everybody="job when each checkpoint checkpoint_task task gives_tasks", readers="files", nobody="job_name"
+        everybody="job when each checkpoint checkpoint_task task gives_tasks by_name",
+        readers="files",
+        nobody="job_name",
     ),
     GraphStep: _seen_by(everybody="name step first_job last_job", readers="parameters"),
     Parent: _seen_by(nobody="job task attempt fence"),
