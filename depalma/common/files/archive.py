@@ -47,6 +47,8 @@ _SECONDS = re.compile(r"(-?[0-9]{1,19})\.([0-9]{1,9})")
 #: Code comes first on the path of workers, which need these themselves.
 _TAKEN_MODULES = sys.stdlib_module_names | {"depalma", "cloudpickle", "msgspec"}
 
+Packed = bytes | Path | io.BufferedIOBase
+
 
 class Limits(Struct, frozen=True):
     """Limits for unpacking an archive."""
@@ -243,17 +245,18 @@ def top_level_names(source: Path) -> list[str]:
         return os.listdir(Path(directory) / "files")
 
 
-def files_in(source: bytes | Path, limits: Limits = DEFAULT_LIMITS) -> Iterator[tuple[str, int, Iterator[bytes]]]:
+def files_in(source: Packed, limits: Limits = DEFAULT_LIMITS) -> Iterator[tuple[str, int, Iterator[bytes]]]:
     """Yields path, size and contents of each file; read those before asking for the next. Errors: ArchiveError."""
     for name, link, size_bytes, chunks in files_and_links_in(source, limits):
         if not link:
             yield name, size_bytes, chunks
 
 
-def files_and_links_in(source: bytes | Path, limits: Limits) -> Iterator[tuple[str, str, int, Iterator[bytes]]]:
+def files_and_links_in(source: Packed, limits: Limits) -> Iterator[tuple[str, str, int, Iterator[bytes]]]:
     """Like `files_in`, but yields links too. The second item is the path in the archive that a link leads to."""
     try:
-        packed = io.BytesIO(source) if isinstance(source, bytes) else open(source, "rb")  # noqa: SIM115
+        source = io.BytesIO(source) if isinstance(source, bytes) else source
+        packed = source if isinstance(source, io.BufferedIOBase) else open(source, "rb")  # noqa: SIM115
         reader = _Inflater(packed, limits)
         with packed:
             for member in _members(reader, limits):

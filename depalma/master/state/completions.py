@@ -474,6 +474,12 @@ class Completions(Sequence[int]):
             if ordinals[index - first] == row and table[outcome].host:
                 yield index, table[outcome], started, finished
 
+    def outputs(self, start: int, stop: int) -> list[tuple[int, Payload | None]]:
+        """Returns the task and its output files for each of these rows that is not withdrawn."""
+        ordinals, first, table = self._ordinals, self._first, self._table
+        rows = enumerate(zip(self._tasks[start:stop], self._outcomes[start:stop], strict=True), start + 1)
+        return [(index, table[outcome].outputs) for row, (index, outcome) in rows if ordinals[index - first] == row]
+
     def recount(self, is_final: Callable[[int], bool]) -> None:
         """Works out which rows are withdrawn after a snapshot was loaded, since snapshots do not store that.
 

@@ -12,6 +12,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from depalma.common.event_loop import in_slices
+from depalma.master.api.file_search import FileSearch
 from depalma.master.jobarchive.archive import JobArchive
 from depalma.master.jobarchive.matches import ArchivedMatches
 from depalma.master.leader.change_notifier import Key
@@ -120,6 +121,7 @@ class Caches:
         self._archived: _Recent[JobSearch, _Archived] = _Recent(lambda each: each.size, _MAX_JOBS)
         self._changed: set[Key] = set()
         self.dependents = _Dependents()
+        self.files = FileSearch()
         self.unpacking = asyncio.Semaphore(2)  #: archives are read in threads that blobs need too
 
     def changed(self, keys: Collection[Key]) -> None:
