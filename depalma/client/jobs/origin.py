@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from depalma.client.api_call import ApiCall
-from depalma.client.jobs.named_jobs import find_task
+from depalma.client.jobs.named_jobs import find_task, newest_named
 from depalma.client.routes import origin as origin_routes
 from depalma.errors import Rejected
 from depalma.model.submission.job_names import is_job_name
@@ -25,7 +25,14 @@ def find_origin(
     While a file is searched, `tell` gets the number of tasks that remain. Errors: Rejected, OSError.
     """
     if not isinstance(result, str) or (is_job_name(result) and os.path.isfile(result)):
-        return (yield from _of_file(result, tell))
+        try:
+            return (yield from _of_file(result, tell))
+        except Rejected as error:  # A job is named after its script, which is a file too.
+            if isinstance(result, str) and (namesake := (yield from newest_named(result))):
+                raise Rejected(
+                    f"{error}. For your job of this name, give its id: {namesake}", code=error.code
+                ) from None
+            raise
     try:
         job, task = yield from find_task(result)
     except Rejected as error:
@@ -37,9 +44,9 @@ def find_origin(
 
 
 def _of_file(path: str | os.PathLike[str], tell: Callable[[int], None]) -> ApiCall[ResultOriginJson]:
-    """Asks by a file's digest and size until a task with it is found, or the master says that there is none."""
+    """Asks by a file's digest until a task with it is found, or the master says that there is none."""
     with open(path, "rb") as file:
-        sha256, size_bytes = hashlib.file_digest(file, "sha256").hexdigest(), os.fstat(file.fileno()).st_size
-    while not (found := (yield from origin_routes.of_file(sha256, size_bytes)))["matches"]:
+        sha256 = hashlib.file_digest(file, "sha256").hexdigest()
+    while not (found := (yield from origin_routes.of_file(sha256)))["matches"]:
         tell(found["unsearched"])
     return found

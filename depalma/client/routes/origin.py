@@ -20,6 +20,6 @@ def of_jobs(jobs: Iterable[int | str]) -> ApiCall[ResultOriginJson]:
     return get(_PATH, {"jobs": ",".join(map(str, jobs))}, extra_time_s=_EXTRA_TIME_S)
 
 
-def of_file(sha256: str, size_bytes: int) -> ApiCall[ResultOriginJson]:
+def of_file(sha256: str) -> ApiCall[ResultOriginJson]:
     """Returns the tasks that have a file, and the steps behind the first. It may have to be repeated: `unsearched`."""
-    return get(_PATH, {"sha256": sha256, "size_bytes": size_bytes}, extra_time_s=_EXTRA_TIME_S)
+    return get(_PATH, {"sha256": sha256}, extra_time_s=_EXTRA_TIME_S)

@@ -7,15 +7,24 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from depalma.common.event_loop import Slices
+from depalma import items
+from depalma.common.event_loop import Slices, in_slices
+from depalma.common.files.names import parents_of
 from depalma.master.api.context import Api
 from depalma.master.jobarchive.archive import ArchivePaused
+from depalma.master.leader.job_outputs import names_of
+from depalma.master.leader.reuse.contents import UNREADABLE
 from depalma.master.state.jobs import Job
+from depalma.master.state.steps import Steps, batches, listed
 from depalma.model.api.origin_views import Standing
-from depalma.model.jobs import MAX_GRAPH, data_versions_of
+from depalma.model.data.each_file import own_paths
+from depalma.model.data.task_parts import task_directories
+from depalma.model.jobs import MAX_GRAPH, Dependency, data_versions_of
 
 #: Indices of tasks; None stands for all tasks of their job.
 Tasks = set[int] | None
+#: The files of more tasks are not traced one by one: all tasks of the job that has made them count.
+_MAX_FOLLOWED = 1_000
 
 
 @dataclass
@@ -35,47 +44,93 @@ async def jobs_behind(api: Api, results: Mapping[int, Tasks], most: int = MAX_GR
     The search does not go through a job that is gone or that the caller may not read, nor beyond the nearest `most`.
     """
     found: dict[int, Ancestor] = {}
-    wanted, slices = deque(results.items()), Slices()
-    while wanted:
-        job_id, tasks = wanted.popleft()
+
+    async def find(job_id: int) -> Job | None:
         if job_id not in found:
             found[job_id] = await look_up(api, job_id) if len(found) < most else Ancestor(job_id, "distant")
-        one = found[job_id]
-        if one.tasks is None or (tasks is not None and not (tasks := tasks - one.tasks)):
+        return found[job_id].job
+
+    wanted, slices = deque(results.items()), Slices()
+    while wanted:
+        await slices.pause_if_due()
+        job_id, tasks = wanted.popleft()
+        job, one = await find(job_id), found[job_id]
+        if job is None or one.tasks is None or (tasks is not None and not (tasks := tasks - one.tasks)):
             continue
-        one.tasks = None if tasks is None else one.tasks | tasks
-        for source, of_source in _sources_of(one.job, tasks) if one.job else ():
-            one.takes.add(source)
-            wanted.append((source, of_source))
-            await slices.pause_if_due()
+        if tasks is None:
+            one.tasks = None
+        else:
+            one.tasks |= tasks
+        sources = await in_slices(_sources_of(job, tasks))
+        for other in job.spec.after:
+            if other.files or other.checkpoint or other.gives_tasks:
+                source = await find(other.job)
+                sources.append((other.job, source and await _givers(api, job, tasks, other, source)))
+        one.takes.update(source_id for source_id, _ in sources)
+        wanted += sources
     return list(_in_order(found, results))
 
 
 async def look_up(api: Api, job_id: int) -> Ancestor:
     """Returns a job of the state or the archive, as far as the caller may know of it."""
-    job, standing = api.state.jobs.get(job_id), "stored"
-    if job is None:
+    job = live = api.state.jobs.get(job_id)
+    if live is None:
         with suppress(ArchivePaused):
-            job, standing = await api.services.archive.job(job_id), "archived"
+            job = await api.services.archive.job(job_id)
     if job is None or not api.caller.may_read(job):
         return Ancestor(job_id, "gone" if job is None else "unreadable")
-    return Ancestor(job_id, "archived" if standing == "archived" else "removed" if job.removed else "stored", job)
+    return Ancestor(job_id, "archived" if live is None else "removed" if job.removed else "stored", job)
 
 
-def _sources_of(job: Job, tasks: Tasks) -> Iterator[tuple[int, Tasks]]:
-    """Yields each job from which these tasks have got something, with the tasks that have given it."""
-    for one in job.spec.after:
-        if one.files or one.gives_tasks:
-            yield one.job, tasks if one.each else _only(one.task)
-        if one.checkpoint:
-            yield one.job, _only(one.checkpoint_task)
-    for data in data_versions_of(job.spec):
-        if data.made_by is not None:
-            yield data.made_by.job, _only(data.made_by.task)
-    if job.sources is not None:
-        groups = job.sources.groups
-        lots = (one.sources for one in groups) if tasks is None else (job.sources.of_task(i - job.first) for i in tasks)
-        yield from ((source.job, {source.task}) for sources in lots for source in sources)
+def _sources_of(job: Job, tasks: Tasks) -> Steps[list[tuple[int, Tasks]]]:
+    """Returns the jobs that have made the data sets of these tasks, or their arguments, with the tasks that have."""
+    groups = job.sources.groups if job.sources else []
+    of_futures: dict[int, set[int]] = {}
+    if job.sources and tasks is not None:
+        numbers = {job.sources.group_of(index - job.first) for index in tasks}
+        groups = [groups[number] for number in numbers if number is not None]
+    for batch in batches(source for group in groups for source in group.sources):
+        for source in batch:
+            of_futures.setdefault(source.job, set()).add(source.task)
+        yield
+    makers = [data.made_by for data in data_versions_of(job.spec) if data.made_by]
+    return [*((one.job, _only(one.task)) for one in makers), *of_futures.items()]
+
+
+async def _givers(api: Api, job: Job, tasks: Tasks, dependency: Dependency, source: Job) -> Tasks:
+    """Returns the tasks of `source` from which these tasks have got something through a dependency."""
+    if dependency.each:
+        if tasks is None and (source.total == job.total or not job.pairs):
+            return None
+        own = range(job.first, job.first + job.total) if tasks is None else tasks
+        return set().union(*await in_slices(listed(job.partners_in(source, index) for index in own)))
+    if dependency.task is not None or dependency.files or source.total == 1:
+        return _only(dependency.task)
+    if not dependency.gives_tasks:  # Each task goes on from the checkpoint of equal index, unless one is named.
+        return _only(dependency.checkpoint_task) or tasks
+    if tasks is None or len(tasks) > _MAX_FOLLOWED or source.id not in api.state.jobs:
+        return None
+    # A task's own files lie in the directories of the tasks that have made them.
+    paths = [path for index in tasks for path in await own_files(api, job, index)]
+    places = {place for path in paths for place in (path, *parents_of(path))}
+    with suppress(*UNREADABLE):
+        names = await names_of(api.services.blobs, source)
+        indices = range(source.first, source.first + source.total)
+        directory_of = task_directories(indices, source.spec.indices, source.spec.tags)
+        directories = await in_slices(listed(names.get(index) or directory_of(index) for index in indices))
+        return {index for index, directory in zip(indices, directories, strict=True) if directory in places} or None
+    return None
+
+
+async def own_files(api: Api, job: Job, index: int) -> list[str]:
+    """Returns the paths of the files that only this task of its job has got; none if that is no longer known."""
+    packed, place = job.argument_of(index)
+    if packed is not None and job.spec.each_file is not None:
+        with suppress(*UNREADABLE):
+            blobs = api.services.blobs
+            argument = await blobs.item(packed.digest, place) if packed.digest else items.read(packed.inline, place)
+            return own_paths(job.spec, argument)
+    return []
 
 
 def _only(task: int | None) -> Tasks:

@@ -41,11 +41,12 @@ class OriginStep(Struct, frozen=True, kw_only=True):
     item: str = ""  #: if that is one task: its name
     argument: str = ""  #: and its cells or arguments, as one text
     parameters: dict[str, str] = {}  #: and these by name, with the options of its command
+    own_files: tuple[str, ...] = ()  #: and the files that only it has got
     runs: tuple[OriginRun, ...] = ()
     data: tuple[DataVersion, ...] = ()
-    each_file: str = ""  #: what it has a task for
+    each_file: str = ""  #: the pattern or the paths by which each task has got files of its own
     inputs: Payload | None = None  #: the archive of its local input files
-    input_names: tuple[str, ...] = ()  #: the first of these, and the local files of its one task
+    input_names: tuple[str, ...] = ()  #: the first of these
     reads: tuple[str, ...] = ()  #: the paths that it has read in place
     cwd: str = ""  #: the directory of the host in which it has run; empty = a scratch directory
     project: Project | None = None

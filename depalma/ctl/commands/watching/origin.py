@@ -99,6 +99,7 @@ def _facts(step: OriginStepJson) -> list[tuple[str, str]]:
     of_graph = step["graph"]["parameters"] if step["graph"] else {}
     parameters = [f"{name}={value}" for name, value in of_graph.items()]
     inputs = [*(f"job {job}" for job in step["takes"]), *map(_data_text, step["data"]), *step["input_names"]]
+    inputs += step["own_files"] or filter(None, [step["each_file"]])
     return [
         ("Parameters", " ".join([*parameters, *{step["argument"]} - {step["item"], ""}])),
         ("Inputs", listed(inputs, limit=2 * _LISTED)),

@@ -9,15 +9,18 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from depalma.common.event_loop import Slices
-from depalma.master.api.ancestry import Ancestor, Tasks, jobs_behind, look_up
+from depalma.common.files.names import escaped
+from depalma.master.api.ancestry import Ancestor, Tasks, jobs_behind, look_up, own_files
 from depalma.master.api.context import Api
 from depalma.master.api.permissions import check_job, not_a_reader_of_archived
+from depalma.master.api.problems import Problem
 from depalma.master.api.redaction import shown_to
 from depalma.master.api.request_parsing import query_integer
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.routes.archived_jobs import ForgottenJob
 from depalma.master.api.routes.jobs import find_job
 from depalma.master.api.routes.tasks import files_names, task_index
+from depalma.master.api.views.file_origin import tasks_with_file
 from depalma.master.api.views.job_details import input_names
 from depalma.master.jobarchive.archive import ArchivePaused
 from depalma.master.jobarchive.arguments import ArgumentReader
@@ -25,8 +28,7 @@ from depalma.master.state.jobs import Job
 from depalma.master.state.queries.views import command_of
 from depalma.model.api.origin_views import OriginRun, OriginStep, ResultOrigin
 from depalma.model.api.visibility import Audience
-from depalma.model.data.each_file import source_in_words
-from depalma.model.jobs import MAX_GRAPH, data_versions_of
+from depalma.model.jobs import MAX_GRAPH, DataVersion
 from depalma.model.submission.task_parameters import parameters_and_name
 
 #: How long one answer waits for arguments that only other masters have.
@@ -36,15 +38,22 @@ _PATIENCE_S = 2.0
 async def origin(api: Api, request: web.Request) -> web.StreamResponse:
     """Shows the steps behind `jobs`, which are jobs and tasks with commas between them, such as `41,42.7`.
 
-    `limit` is the number of steps that are followed.
+    With the `sha256` of a file instead, it shows the tasks that have the file, and the steps behind the first. Repeat
+    the request while there are no `matches`. `limit` is the number of steps that are followed.
     """
-    results = await results_in(api, request.query.get("jobs", ""))
-    found = await jobs_behind(api, results, query_integer(request, "limit", MAX_GRAPH, least=1, most=MAX_GRAPH))
+    if ("jobs" in request.query) == ("sha256" in request.query):
+        raise Problem("bad_field", "give either jobs or sha256")
+    most = query_integer(request, "limit", MAX_GRAPH, least=1, most=MAX_GRAPH)
+    if "jobs" in request.query:
+        answer, results = ResultOrigin(), await results_in(api, request.query["jobs"])
+    else:
+        answer = await tasks_with_file(api, request, request.query["sha256"])
+        results = {one.job: {one.task} for one in answer.matches[:1]}
     reader, slices, steps = ArgumentReader(api.services.blobs, _PATIENCE_S), Slices(), []
-    for one in found:
+    for one in await jobs_behind(api, results, most):
         steps.append(await _step(api, one, reader))
         await slices.pause_if_due()
-    return api.reply(request, ResultOrigin(steps=tuple(steps)))
+    return api.reply(request, replace(answer, steps=tuple(steps)))
 
 
 async def results_in(api: Api, text: str) -> dict[int, Tasks]:
@@ -78,6 +87,7 @@ async def _step(api: Api, one: Ancestor, reader: ArgumentReader) -> OriginStep:
         return OriginStep(id=one.id, standing=one.standing)
     spec, everything = job.spec, range(job.first, job.first + job.total)
     tasks = everything if one.tasks is None else sorted(filter(job.has, one.tasks))
+    own = spec.each_file and spec.each_file.data  # Readers may know which version it is, and no more.
     step = OriginStep(
         id=job.id,
         standing=one.standing,
@@ -91,8 +101,8 @@ async def _step(api: Api, one: Ancestor, reader: ArgumentReader) -> OriginStep:
         tasks=job.counts(),
         indices=None if len(tasks) == job.total else tuple(tasks),
         runs=await _runs(api, job, tasks),
-        data=data_versions_of(spec),
-        each_file=source_in_words(spec),
+        data=(*spec.data, DataVersion(own.name, own.version, made_by=own.made_by)) if own else spec.data,
+        each_file=(spec.each_file.pattern or ", ".join(spec.each_file.paths)) if spec.each_file else "",
         inputs=spec.inputs,
         input_names=await input_names(api, spec.inputs),
         reads=spec.reads,
@@ -106,7 +116,8 @@ async def _step(api: Api, one: Ancestor, reader: ArgumentReader) -> OriginStep:
         return step
     parameters, argument = parameters_and_name(spec, await _argument(api, one, job, tasks[0], reader))
     item = (await files_names(api, job, [tasks[0]])).get(tasks[0], "")
-    return replace(step, item=item, argument=argument, parameters=parameters)
+    files = tuple(map(escaped, await own_files(api, job, tasks[0])))
+    return replace(step, item=item, argument=argument, parameters=parameters, own_files=files)
 
 
 async def _argument(api: Api, one: Ancestor, job: Job, index: int, reader: ArgumentReader) -> str:
@@ -137,5 +148,5 @@ async def _runs(api: Api, job: Job, tasks: range | list[int]) -> tuple[OriginRun
 
 ROUTES = (
     Route("GET", "/v1/origin", Permission.OUTPUT, origin, Mode.READ, "Show how a result was made",
-          query=READ_QUERY | {"jobs", "limit"}, returns=ResultOrigin),
+          query=READ_QUERY | {"jobs", "sha256", "limit"}, returns=ResultOrigin),
 )  # fmt: skip

@@ -1,0 +1,194 @@
+"""Finds a file by its bytes among the stored outputs and checkpoints of tasks (docs/adr/0096).
+
+The state knows only the archive of each task. So archives are listed when somebody searches them, and the listings are
+kept in memory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import io
+import logging
+import time
+import zlib
+from collections.abc import AsyncIterator, Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from itertools import batched
+from operator import methodcaller
+from pathlib import Path
+from tarfile import BLOCKSIZE, REGTYPE
+from typing import NamedTuple
+
+from depalma.common.blob_files.errors import BadBlob, UnknownBlob
+from depalma.common.event_loop import Slices
+from depalma.common.files import archive, task_files
+from depalma.errors import ArchiveError
+from depalma.master.blobs.service import BlobService
+from depalma.model.data.manifests import Bytes, is_chunked
+
+log = logging.getLogger(__name__)
+
+#: All listings together: those of two million files. Beyond it, only the answers to the last searches are kept.
+MAX_BYTES = 128 * 1024**2
+_ENTRY_BYTES, _SEARCHES, _FULL_FOR_S = 150, 8, 3600.0
+#: Archives up to this size are listed many at a time, and in memory if they unpack to at most the second.
+_SMALL_BYTES, _SMALL_TAR_BYTES, _AT_ONCE = 256 * 1024, 4 * 1024**2, 256
+#: A file that is so much larger than its archive consists of holes, and hashing them could take years.
+_MOST_HOLES_BYTES = 16 * 1024**3
+_READ_S = 60.0
+_UNREADABLE = (UnknownBlob, BadBlob, ArchiveError, OSError, zlib.error, ValueError)
+
+
+class Findings(NamedTuple):
+    """What a search has come to. Archives are named by their digests."""
+
+    paths: dict[str, bytes]  #: of the file, in each archive that has it
+    unread: set[str]  #: there was no time for these
+    unreadable: set[str]
+
+
+class FileSearch:
+    """The listings that one master has made."""
+
+    def __init__(self, most_bytes: int = MAX_BYTES) -> None:
+        self._listings: dict[str, bytes] = {}
+        self._most_bytes = self._free_bytes = most_bytes
+        self._begun_s = time.monotonic()
+        #: By unfinished search: its part of each listing that had no room; None for an archive that cannot be read.
+        self._answers: dict[bytes, dict[str, bytes | None]] = {}
+
+    async def find(self, blobs: BlobService, sizes: Mapping[str, int], sha256: str, patience_s: float) -> Findings:
+        """Searches archives, which are given with their sizes, the small ones first. The next call goes on."""
+        if self._free_bytes < 0 and time.monotonic() > self._begun_s + _FULL_FOR_S:  # Many may be of jobs long gone.
+            self._listings, self._free_bytes, self._begun_s = {}, self._most_bytes, time.monotonic()
+        mark = _mark(sha256)
+        answers = self._answers[mark] = self._answers.pop(mark, {})
+        if len(self._answers) > _SEARCHES:
+            del self._answers[next(iter(self._answers))]
+        unread = sorted(sizes.keys() - self._listings.keys() - answers.keys(), key=sizes.__getitem__)
+        small = sum(sizes[digest] <= _SMALL_BYTES for digest in unread)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(patience_s):
+                for batch in (*batched(unread[:small], _AT_ONCE, strict=False), *zip(unread[small:], strict=True)):
+                    read = partial(self._read, blobs, {digest: sizes[digest] for digest in batch}, mark, answers)
+                    await blobs.tasks.run(("listing", batch), read)
+        found, slices = Findings({}, set(), set()), Slices()
+        for batch in batched(sizes, _AT_ONCE, strict=False):
+            for digest in batch:
+                if (listing := self._listings.get(digest, answers.get(digest))) is None:
+                    (found.unreadable if digest in answers else found.unread).add(digest)
+                elif entry := _entry_in(listing, mark):
+                    found.paths[digest] = entry.removeprefix(mark)
+            await slices.pause_if_due()
+        if not found.unread:  # The next search tries again what could not be read.
+            self._answers.pop(mark, None)
+        return found
+
+    async def _read(
+        self, blobs: BlobService, sizes: dict[str, int], mark: bytes, answers: dict[str, bytes | None]
+    ) -> None:
+        """Lists archives, and keeps the listings as far as there is room."""
+        paths = {digest: blobs.path(digest) for digest, size_bytes in sizes.items() if size_bytes <= _SMALL_BYTES}
+        listings: dict[str, bytes | None] = {**await asyncio.to_thread(_listings_of_small, paths)}
+        others = [digest for digest in sizes if digest not in listings]
+        for some in batched(others, 8, strict=False):
+            read = await asyncio.gather(*(_listing_of_blob(blobs, digest, sizes[digest]) for digest in some))
+            listings.update(zip(some, read, strict=True))
+        for digest, listing in listings.items():
+            if listing is not None and self._free_bytes >= 0:
+                self._free_bytes -= len(listing) + _ENTRY_BYTES
+                self._listings[digest] = listing
+            else:
+                answers[digest] = listing and _entry_in(listing, mark)
+
+
+# A listing has for each file a mark and then its path. Only a mark has a NUL, so one search in bytes finds it.
+
+
+def _mark(sha256: str) -> bytes:
+    return b"\0" + sha256[:32].encode()
+
+
+def _entry_in(listing: bytes, mark: bytes) -> bytes:
+    """Returns the mark and the path of the first file that has this mark; nothing if there is none."""
+    start = listing.find(mark)
+    return b"" if start < 0 else listing[start : end if (end := listing.find(0, start + 1)) > 0 else None]
+
+
+def _listings_of_small(paths: Mapping[str, Path]) -> dict[str, bytes]:
+    """Lists those of these archives that this master has, and that are sound."""
+    listings = {}
+    for digest, path in paths.items():
+        with suppress(*_UNREADABLE), open(path, "rb", buffering=0) as file:
+            packed = file.readall()
+            listings[digest] = listing_of_plain(packed) or listing_of(packed)
+    return listings
+
+
+def listing_of_plain(packed: bytes) -> bytes:
+    """Lists a small archive ten times as fast as `tarfile`; gives nothing if it has long names or sparse files."""
+    inflater = zlib.decompressobj(wbits=31)
+    tar, entries, start = inflater.decompress(packed, _SMALL_TAR_BYTES), [], 0
+    if not inflater.eof or b" path=" in tar or b" GNU.sparse." in tar:
+        return b""
+    while name := tar[start : start + 100].partition(b"\0")[0]:
+        kind, size_bytes = tar[start + 156 : start + 157], abs(int(tar[start + 124 : start + 135], 8))
+        start += BLOCKSIZE
+        if kind == REGTYPE:
+            entries.append(_mark(hashlib.sha256(tar[start : start + size_bytes]).hexdigest()) + name)
+        start += size_bytes + -size_bytes % BLOCKSIZE
+    return b"".join(entries)
+
+
+def listing_of(source: archive.Packed, largest_bytes: float = _MOST_HOLES_BYTES) -> bytes:
+    """Lists any archive, without the files that are larger than `largest_bytes`. Errors: ArchiveError, OSError."""
+    files = archive.files_in(source, task_files.LIMITS)
+    return b"".join(
+        _mark(_sha256_of(chunks)) + name.encode(errors="surrogateescape")
+        for name, size_bytes, chunks in files
+        if size_bytes <= largest_bytes
+    )
+
+
+def _sha256_of(chunks: Iterable[bytes]) -> str:
+    digest = hashlib.sha256()
+    for chunk in chunks:
+        digest.update(chunk)
+    return digest.hexdigest()
+
+
+async def _listing_of_blob(blobs: BlobService, digest: str, size_bytes: int) -> bytes | None:
+    """Lists an archive wherever it is; None if it cannot be read. A large one is not copied to this master."""
+    # The reads of a stream run in the default executor, so waiting for them in one of its threads could deadlock.
+    thread = ThreadPoolExecutor(1, thread_name_prefix="listing")
+    try:
+        if is_chunked(digest):
+            manifest = await blobs.read_chunked(digest, methodcaller("manifest", digest))
+            source: bytes | _Stream = _Stream(blobs.stream(manifest, 0, manifest.size_bytes))
+        else:
+            source = await blobs.read(digest)
+        largest_bytes = _MOST_HOLES_BYTES + task_files.LIMITS.ratio * size_bytes
+        return await asyncio.wrap_future(thread.submit(listing_of, source, largest_bytes))
+    except _UNREADABLE as error:
+        log.info("the files in blob %s cannot be listed: %r", digest[:12], error)
+        return None
+    finally:
+        thread.shutdown(wait=False)
+
+
+class _Stream(io.BufferedIOBase):
+    """Lets a thread read what the event loop fetches."""
+
+    def __init__(self, pieces: AsyncIterator[Bytes]) -> None:
+        self._pieces, self._piece, self._loop = pieces, io.BytesIO(), asyncio.get_running_loop()
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        if not (data := self._piece.read(size)):
+            self._piece = io.BytesIO(asyncio.run_coroutine_threadsafe(self._next(), self._loop).result(_READ_S))
+        return data or self._piece.read(size)
+
+    async def _next(self) -> Bytes:
+        return await anext(self._pieces, b"")
