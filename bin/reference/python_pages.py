@@ -26,6 +26,7 @@ class Page(NamedTuple):
 #: The bases that give `Client` most of its methods, with their headings.
 METHOD_GROUPS = {
     "client.methods.jobs.JobMethods": "Jobs and schedules",
+    "client.methods.origin.OriginMethods": "Origins of results",
     "client.methods.data_sets.DataSetMethods": "Data sets",
     "client.methods.data_sets.ValueMethods": "Stored values",
     "client.methods.hosts.HostMethods": "Hosts and groups",

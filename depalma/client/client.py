@@ -24,6 +24,7 @@ from depalma.client.methods.cluster import ClusterMethods, CodeVersion, acknowle
 from depalma.client.methods.data_sets import DataSetMethods, ValueMethods
 from depalma.client.methods.hosts import HostMethods
 from depalma.client.methods.jobs import HasId, JobMethods, add_schedule, find_ids
+from depalma.client.methods.origin import OriginMethods
 from depalma.client.methods.scheduling_policy import SchedulingPolicyMethods
 from depalma.client.methods.users import UsersMethods
 from depalma.client.methods.webhooks import WebhookMethods
@@ -54,6 +55,7 @@ class Client(
     UsersMethods,
     ValueMethods,
     DataSetMethods,
+    OriginMethods,
     WebhookMethods,
     CoreOwner,
     Caller,

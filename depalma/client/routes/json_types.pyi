@@ -218,6 +218,7 @@ class ColumnsJson(TypedDict, total=False):
     names: list[str]
     in_rows: bool
     literal_braces: bool
+    mixed: list[int]
 
 class CurrentGpuUseJson(TypedDict, total=False):
     busy_percent: float | None
@@ -277,6 +278,7 @@ class DependencyJson(TypedDict, total=False):
     task: int | None
     job_name: str
     gives_tasks: bool
+    by_name: bool
 
 class DirectoryChoiceJson(TypedDict, total=False):
     is_shared: bool
@@ -837,6 +839,7 @@ class JobSpecJson(TypedDict, total=False):
     each_file: EachFileJson | None
     reuse: bool
     reads: list[str]
+    by: str
     graph: GraphStepJson | None
 
 class JobUsageJson(TypedDict, total=False):
@@ -1152,6 +1155,7 @@ class OriginStepJson(TypedDict, total=False):
     item: str
     argument: str
     parameters: dict[str, str]
+    own_files: list[str]
     runs: list[OriginRunJson]
     data: list[DataVersionJson]
     each_file: str

@@ -20,6 +20,7 @@ const ROUTES = [
   route(/^\/jobs\/(\d+|last)$/, "job", (id) => [`/v1/jobs/${id}`]),
   route(/^\/jobs\/(\d+|last)\/why$/, "why"),
   route(/^\/tasks\/(\d+\.\d+)$/, "task"),
+  route(/^\/origin$/, "origin"),
   route(/^\/queue$/, "queue"),
   route(/^\/schedules$/, "schedules"),
   route(/^\/data$/, "data"),

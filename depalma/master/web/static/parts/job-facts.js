@@ -133,7 +133,7 @@ function alternativeText({ cpus = 1, memory_bytes: memory, gpus, gpu_memory_byte
   return words.filter(Boolean).join(", ");
 }
 
-function projectFacts({ name, git_commit: commit, git_dirty: dirty, source, environment, ...project }) {
+export function projectFacts({ name, git_commit: commit, git_dirty: dirty, source, environment, ...project }) {
   const short = (digest) => code(digest?.slice(0, 12));
   const python = project.python && `Python ${project.python}, `;
   const packages = count(project.package_count ?? 0, "package");
@@ -198,6 +198,6 @@ export function Asked({ job }) {
   return job.asked && html`<${Card} title=${title}><${Facts} facts=${{ ...askedFacts(job), Code: codeFact(job) }} /><//>`;
 }
 
-function dataText({ name, version, path: place, hub }) {
+export function dataText({ name, version, path: place, hub }) {
   return `${name}, ${hub ? `commit ${hub.commit.slice(0, 12)}` : `version ${version}`}${place ? ` at ${place}` : ""}`;
 }

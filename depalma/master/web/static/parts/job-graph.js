@@ -13,7 +13,7 @@ import { doneTasks, iconOf, shownState, toneOf, wordOf } from "./state.js";
 export const CONDITIONS = { ok: "to succeed", fail: "to fail", any: "to end" };
 const pixels = (lengths) => Object.fromEntries(Object.entries(lengths).map(([name, length]) => [name, `${length}px`]));
 
-function Picture({ jobs, edges, current }) {
+export function Picture({ jobs, edges, current }) {
   const ids = jobs.map((job) => job.id);
   const { places, lines, width, height } = useMemo(() => layOut(ids, edges), [ids.join()]);
   const [pointed, point] = useState(null);

@@ -15,6 +15,7 @@ import { JobGraph } from "../parts/job-graph.js";
 import { Ports } from "../parts/job-ports.js";
 import { FEW_TASKS, TaskList, TaskMap, TaskRows } from "../parts/job-tasks.js";
 import { Card, Command, hostLink, loaded, Notice, Page, taskLink, Warnings } from "../parts/layout.js";
+import { JobOrigin } from "../parts/origin.js";
 import { outageNotice } from "../parts/outage.js";
 import { JobFiles, JobLeftFiles } from "../parts/result-files.js";
 import { Reuse } from "../parts/reuse.js";
@@ -263,6 +264,7 @@ function Body({ job, query, me }) {
     </div>
     ${leading !== files && files}
     ${kept && !single && !job.removed && html`<${JobLeftFiles} job=${job} query=${query} />`}
+    ${me.mayRead(job) && html`<${JobOrigin} job=${job} />`}
   `;
 }
 

@@ -55,6 +55,8 @@ function Filters({ query, me, states = {} }) {
   `;
 }
 
+const BY_FILE = html`<a class="button" href=${href("/origin")}>Find by file</a>`;
+
 export default function Jobs({ query, me }) {
   const search = Object.fromEntries(SEARCH.map((name) => [name, query[name]]));
   const listed = { ...search, archive: query.archive, sort: query.sort };
@@ -92,7 +94,7 @@ export default function Jobs({ query, me }) {
     `;
   };
   return html`
-    <${Page} title="Jobs" command=${searchCommand(listed)}>
+    <${Page} title="Jobs" command=${searchCommand(listed)} actions=${me.submits && BY_FILE}>
       <${Selection} selection=${selection} select=${select} all=${{ ...view.data, search }} />
       <${Card}>
         <${Filters} query=${query} me=${me} states=${view.data?.states} />
