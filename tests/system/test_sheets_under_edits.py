@@ -101,7 +101,9 @@ class Study:
             for (sample, lane), cells in self.lanes.items():
                 reads = f"{sample}{lane}.fq"
                 (directory / reads).write_text(cells["text"])
-                sheet.writerow(cells | dict(sample=sample, lane=lane, condition=self.conditions[sample], reads=reads))
+                sheet.writerow(
+                    cells | {"sample": sample, "lane": lane, "condition": self.conditions[sample], "reads": reads}
+                )
         samples = sorted({sample for sample, _ in self.lanes}, reverse=True)
         (directory / "reversed.csv").write_text("\n".join(["sample", *samples, ""]))
 
