@@ -206,6 +206,7 @@ def test_an_old_log_forgets_the_sources_of_a_kept_jobs_sources_as_it_did(bench):
     run(bench, model=True, after=taking(second), keep=True)
     bench.state.log_release = 7
     assert at_once(lasting_jobs.exempt_jobs(bench.state)) & {first, second} == {second}
+    bench.state.log_release = bench.twin.state.log_release
 
 
 async def test_left_files_become_the_outputs_of_one_task_of_a_kept_job(bench):
