@@ -98,6 +98,7 @@ class DataVersion(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields
     user: str = ""  #: whose data set it is
     path: str = ""  #: where tasks find it; empty = under its name
     hub: HubPin | None = None  #: for a name that begins with `hf://`; the client fills in this and `tree`
+    made_by: Dependency | None = None  #: the job or task whose files this version is; None = it was uploaded
 
     @property
     def needs_pin(self) -> bool:
@@ -186,6 +187,16 @@ class Script(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True
     place: str = ""  #: its path in the snapshot of the job's project; empty if it lies outside
     beside: str = "."  #: the way from the working directory to the modules that were beside it
     packages: tuple[str, ...] = ()  #: what each task first installs with pip; the web page cannot lock an environment
+
+
+class GraphStep(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A job's place in a graph. The jobs of one submission have consecutive ids, which the masters fill in."""
+
+    name: str = ""  #: of the graph; empty if it has none
+    step: str  #: the job's key in the graph
+    parameters: dict[str, str] = {}  #: those that the step uses, unless only in `env`, whose values nobody may see
+    first_job: int = 0  #: identifies the submission
+    last_job: int = 0
 
 
 class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
@@ -509,6 +520,9 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
         scheduled=False, nested=False, help="Run a task for each value of this column, or of a text such as "
         "{sample}_{lane}. The value is the task's name, and the directory of its results.",
         unset="the first columns that tell the rows apart", seen_by="readers", compared="never")] = ""
+    #: None = the job was not submitted as a step of a graph
+    graph: Annotated[GraphStep | None, Option(copied=False, scheduled=False, nested=False,
+        seen_by="everybody", compared="never")] = None
     # fmt: on
 
     def __post_init__(self) -> None:
