@@ -175,6 +175,16 @@ class ProjectSnapshot:
         return ProjectError("\n".join(lines))
 
 
+def keep_all_files(root: Path) -> None:
+    """Makes sure that no ignore rule drops a file from the snapshot of fetched code, all of which a job has had."""
+    sent = {found.name for found in ProjectSnapshot(root).files}
+    if any(found.name not in sent for found in scan(root, lambda name, _: name == OWN_PACKAGES)):
+        rules = root / _OWN_IGNORE_FILE
+        text = saved_text.decode(rules.read_bytes(), rules) if rules.is_file() else ""
+        rules.unlink(missing_ok=True)  # It may be a link to anywhere.
+        rules.write_text(f"{text}\n# The job has had all files here.\n!*\n/{OWN_PACKAGES}/\n", "utf-8")
+
+
 def chosen_files(files: list[Found], uses: Iterable[str], start: str) -> list[Found]:
     """Returns the files that the option `uses` names from the directory `start`, with Depalma's own.
 

@@ -31,7 +31,7 @@ from depalma.common.files.walker import Found, look_at, walk
 from depalma.errors import ArchiveError
 from depalma.model.jobs import Payload, Project
 from depalma.model.software.environments import ClusterNeeds, EnvironmentCheck, Platform
-from depalma.model.software.projects import FETCHED_FILES, OWN_PACKAGES, PRODUCTS_LIST
+from depalma.model.software.projects import FETCHED_FILES, FETCHED_START, OWN_PACKAGES, PRODUCTS_LIST
 
 #: How long the client assumes that the hosts still reach the same package servers.
 _RECHECK_S = 300.0
@@ -101,7 +101,9 @@ class SentProject:
         if request.root:
             files = self._files_of(root)  # It comes first, so that a forgotten data set is refused at once.
             git = git_facts(root)
-            start = _relative(Path(request.here), root) or ""
+            start = _relative(Path(request.here), root)
+            if start is None:
+                start = (root / FETCHED_START).read_text("utf-8") if (root / FETCHED_START).is_file() else ""
             check_is_sent(root / start, root)
             self.project = replace(self.project, directory=start, git_commit=git.commit, git_dirty=git.is_dirty)
             self.project = replace(self.project, origins=_origins({root: ""}))
@@ -360,7 +362,7 @@ def _fetched_packages(top: Path) -> list[Found]:
     """
     if not (top / OWN_PACKAGES).is_dir():
         return []
-    files = scan(top / OWN_PACKAGES, lambda name, _: f"{OWN_PACKAGES}/{name}" == FETCHED_FILES)
+    files = scan(top / OWN_PACKAGES, lambda name, _: f"{OWN_PACKAGES}/{name}" in (FETCHED_FILES, FETCHED_START))
     return [found._replace(name=f"{OWN_PACKAGES}/{found.name}") for found in files]
 
 

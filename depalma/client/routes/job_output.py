@@ -11,7 +11,7 @@ from depalma.client.routes.plain import get, get_unless_refused
 
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
-    from depalma.client.routes.json_types import JobContentsJson, OutputHitsJson, OutputWindowJson
+    from depalma.client.routes.json_types import JobContentsJson, OutputHitsJson, OutputWindowJson, StoredStepsJson
 
 _MOST_HITS = 1000
 _CODE_DOWNLOAD_S = 120.0
@@ -62,3 +62,8 @@ def code_archive(job_id: int) -> ApiCall[bytes]:
     """Returns the code that a job ran, as a .tar.gz. Errors: Rejected (no_result, output_gone)."""
     answer = yield Request("GET", f"/v1/jobs/{job_id}/code", accept=BYTES, wait_s=_CODE_DOWNLOAD_S)
     return answer.body
+
+
+def stored_steps(jobs: Iterable[int], variables: Iterable[str]) -> ApiCall[StoredStepsJson]:
+    """Returns these jobs and those behind them as a graph's file needs them, with the values of these variables."""
+    return get("/v1/origin/steps", {"jobs": ",".join(map(str, jobs)), "env": ",".join(variables)}, extra_time_s=30.0)

@@ -10,7 +10,7 @@ import shutil
 from collections.abc import Callable, Iterable, Sequence
 from itertools import count
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -37,6 +37,9 @@ from depalma.model.submission.typed_commands import ONE_VALUE, typed_words
 from depalma.model.task_states import CUT_SHORT_STATES
 from depalma.model.text import saved_text
 
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import ResultOriginJson
+
 GRAPH_FILE = "graph.yaml"
 _SHIELD = "pyproject.toml", "# This file keeps the defaults of a project around this directory away from the graph.\n"
 #: No input gets one of these names at the top of the directory.
@@ -49,7 +52,7 @@ class _NoStep(Exception):
     """A job cannot be a step, for a reason that has shown while its files were fetched."""
 
 
-def write_graph(jobs: Sequence[int | str], directory: str | os.PathLike[str], env: Iterable[str] = ()) -> ApiCall[Path]:
+def write_graph(origin: ResultOriginJson, directory: str | os.PathLike[str], env: Iterable[str] = ()) -> ApiCall[Path]:
     """Fills a new or empty directory, and returns the graph's file. Only the variables in `env` get their values.
 
     Errors: FilesMissing, after all else was written, if the graph may not give the same results; ArchiveError,
@@ -58,6 +61,8 @@ def write_graph(jobs: Sequence[int | str], directory: str | os.PathLike[str], en
     target = Path(directory)
     if os.path.lexists(target) and (not target.is_dir() or any(target.iterdir())):
         raise FileExistsError(f"{target} exists already; name a new or empty directory")
+    taken = {source for step in origin["steps"] for source in step["takes"]}
+    jobs = [step["id"] for step in origin["steps"] if step["id"] not in taken] or [origin["steps"][-1]["id"]]
     steps = msgspec.convert((yield from job_output.stored_steps(jobs, env))["steps"], list[StoredStep])
     writer = _Writer(merging.hidden_place_for(target, "graph"), steps)
     shutil.rmtree(writer.top, ignore_errors=True)  # A program that was killed may have left it.
@@ -87,7 +92,7 @@ class _Writer:
         self._doubts: list[str] = []  #: of the present step
         self._job = 0  #: of the present step
 
-    def write(self, results: Sequence[int | str]) -> ApiCall[None]:
+    def write(self, results: Sequence[int]) -> ApiCall[None]:
         """Fetches the files of all steps, and writes the graph's file."""
         texts = []
         for step in self._steps:
@@ -143,7 +148,7 @@ class _Writer:
                 self._doubts.append(f"its input {path} is mixed with the directory of that name in {code}")
         if archive := spec.inputs:
             taken |= yield from self._files(archive, lambda path: fetch_archive(archive, path))
-        step["input"] += (here if here == name and "/" not in here else f"{here}={name}" for name, here in taken.items())
+        step["input"] += (_input(here, name) for name, here in taken.items())
         if spec.stdin:
             step["stdin"] = yield from self._file(f"{self._names[self._job]}.stdin", (yield from _read(spec.stdin)))
         if not (code or step["input"] or spec.cwd) and re.match(r"\s*[^\s/]+/", typed_words(spec)[0]):
@@ -159,7 +164,9 @@ class _Writer:
         if columns.literal_braces and has_braces and spec.arguments:
             keys["literal-braces"] = True
         if giver and giver.job in self._running:
-            return keys if giver.each or not own else {"each-file": f"job:{self._names[giver.job]}/{own.pattern}"} | keys
+            return (
+                keys if giver.each or not own else {"each-file": f"job:{self._names[giver.job]}/{own.pattern}"} | keys
+            )
         if spec.arguments is None:
             if own:
                 raise _NoStep("it has not got its tasks")
@@ -186,10 +193,10 @@ class _Writer:
 
         def fetch(path: Path) -> ApiCall[None]:
             yield from job_code.fetch_code(job, path / name)
-            (path / name / FETCHED_START).unlink(missing_ok=True)
             if project.directory:
-                (path / name / FETCHED_START).parent.mkdir(exist_ok=True)
-                (path / name / FETCHED_START).write_text(project.directory, "utf-8")
+                (start := path / FETCHED_START).parent.mkdir()
+                start.write_text(project.directory, "utf-8")
+                merging.merge(start.parent, path / name / start.parent.name)  # This follows no link of the snapshot.
             keep_all_files(path / name)
 
         key = project.source, project.environment, project.directory, spec.script
@@ -208,7 +215,7 @@ class _Writer:
             if (self.top / code / script.place).read_bytes() != data:
                 raise _NoStep("its script differs from the file in its snapshot")
         else:
-            step["input"].append(f"{(yield from self._file(script.name, data))}={path}".removesuffix(f"{path}={path}") or path)
+            step["input"].append(_input((yield from self._file(script.name, data)), path))
         step["command"] = [*program, path, *spec.argv[1:]]
 
     def _results(self, spec: JobSpec, taken: Dependency) -> ApiCall[dict[str, str]]:
@@ -274,15 +281,22 @@ def _names_of(steps: Sequence[StoredStep]) -> dict[int, str]:
 
 def _add_dependency(one: Dependency, name: str, step: dict[str, Any], options: dict[str, Any]) -> None:
     """Adds to a step what makes it wait for the step `name`, and take its files or its checkpoint."""
-    task = one.task if one.files or one.checkpoint_task is None else one.checkpoint_task
-    source = f"job:{name}" if task is None else f"job:{name}.{task}"
+
+    def source(task: int | None) -> str:
+        return f"job:{name}" if task is None else f"job:{name}.{task}"
+
     if one.files:
-        step["input"].append(source if one.files == "." else f"{source}={one.files}")
+        step["input"].append(source(one.task) + f"={one.files}" * (one.files != "."))
     if one.checkpoint:
-        options["checkpoint"] += f"=job:{name}" + ("" if one.checkpoint_task is None else f".{one.checkpoint_task}")
-    is_implied = (one.files or one.gives_tasks) and one.when == "ok" or (one.checkpoint and one.when == "any" and not one.files)
+        options["checkpoint"] += f"={source(one.checkpoint_task)}"
+    is_implied = one.when == "ok" if one.files or one.gives_tasks else one.checkpoint and one.when == "any"
     if one.each or not is_implied:
         step["after-each" if one.each else "after"].append(name if one.when == "ok" else f"{name}:{one.when}")
+
+
+def _input(here: str, name: str) -> str:
+    """Returns the input that gives a task the file `here` under this name, and under no other."""
+    return here if here == name and "/" not in here else f"{here}={name}"
 
 
 def _rows_in(spec: JobSpec, packed: bytes) -> list[tuple[str, ...]]:
@@ -305,7 +319,9 @@ def _sheet(names: Sequence[str], rows: Sequence[Sequence[str]]) -> bytes:
     def cell(text: str) -> str:
         return '"' + text.replace('"', '""') + '"' if re.search(r'[,;\t"\r\n]|\A\s|\s\Z', text) else text
 
-    if not all(map(any, rows)) or any(len(text) > csv.field_size_limit() or "\r" in text for row in rows for text in row):
+    if not all(map(any, rows)) or any(
+        len(text) > csv.field_size_limit() or "\r" in text for row in rows for text in row
+    ):
         raise _NoStep("a sheet cannot hold its rows")
     return "".join(",".join(map(cell, row)) + "\n" for row in (names, *rows)).encode()
 
@@ -340,6 +356,8 @@ def _save_results(taken: Dependency, top: Path, everything: bool) -> ApiCall[Non
     top.mkdir(parents=True)
     for task, place in result_files.with_directories(job, iter(tasks), top, is_alone=is_alone):
         if is_alone or task["state"] not in CUT_SHORT_STATES:
-            saving = result_files.save(task, place, lambda _: None, job=job, everything=everything, attempt=None, force=False)
+            saving = result_files.save(
+                task, place, lambda _: None, job=job, everything=everything, attempt=None, force=False
+            )
             if not (yield from saving) and task["left_files"]:
                 raise _NoStep(f"the files of task {task['id']} are no longer on its host")

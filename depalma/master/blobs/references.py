@@ -16,6 +16,7 @@ from depalma.master.state.snapshot.new_cluster import blobs_of_code, blobs_of_jo
 from depalma.model import JobSpec, Payload
 from depalma.model.data.attachments import Attached, Table
 from depalma.model.data.digests import is_chunked
+from depalma.model.data.each_file import giver_of
 from depalma.model.jobs import data_versions_of
 
 #: Tasks that are scanned before other work of the event loop gets a turn.
@@ -57,7 +58,7 @@ class ReferencedBlobs:
         self._transient: dict[int, set[str]] = {}  #: by job, the results that only their hosts have
         self._printed: dict[int, set[str]] = {}  #: by job, the ends of what its tasks have printed
         self._attached: dict[int, set[str]] = {}  #: by job, the chunked attachments of its calls
-        self._for_readers: dict[int, set[str]] = {}  #: by job that has readers, what its tasks have made
+        self._for_readers: dict[int, set[str]] = {}  #: by job that has readers, what they may read
         #: Blobs that get no grace period once nothing refers to them: checkpoints, data sets, those of removed jobs.
         self.short_lived: set[str] = set()
         self._removed: set[int] = set()
@@ -181,7 +182,7 @@ class ReferencedBlobs:
         return [jobs[number] for number in numbers if number in jobs]
 
     def opened_jobs(self, digest: str) -> Iterator[Job]:
-        """Yields the jobs that had readers at the last `refresh`, and whose tasks have made this blob."""
+        """Yields the jobs that had readers at the last `refresh`, and let them read this blob."""
         jobs = self._state().jobs
         return (jobs[job] for job, digests in self._for_readers.items() if digest in digests and job in jobs)
 
@@ -254,7 +255,7 @@ class ReferencedBlobs:
             self._transient[job.id] = await _collected(transient_results(job))
         if found and job.spec.readers:
             self._for_readers[job.id] = found.difference(
-                blobs_of_spec(job.spec), (one.digest for *_, one in job.chunks)
+                set(blobs_of_spec(job.spec)) - _given_to_readers(job.spec), (one.digest for *_, one in job.chunks)
             )
         else:
             self._for_readers.pop(job.id, None)
@@ -298,6 +299,14 @@ class ReferencedBlobs:
             self._note_owner_of_spec(digests, Owner(schedule.spec.user, schedule.submitted_by), schedule.spec)
             found |= digests
         return found
+
+
+def _given_to_readers(spec: JobSpec) -> set[str]:
+    """Returns the uploads that the readers of a graph's step may read, so that they can write the graph themselves."""
+    if spec.graph is None or spec.kind != "command":
+        return set()
+    own = spec.each_file.tree if spec.each_file and not (spec.each_file.data or giver_of(spec)) else None
+    return {payload.digest for payload in (spec.inputs, spec.stdin, spec.arguments, own) if payload}
 
 
 def owner_of(job: Job) -> Owner:

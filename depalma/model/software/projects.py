@@ -22,6 +22,8 @@ PRODUCTS_LIST = f"{OWN_PACKAGES}/products.json"
 FETCHED_LOCK = "pylock.depalma.toml"
 #: Where fetched code has the package files that no server has.
 FETCHED_FILES = f"{OWN_PACKAGES}/files"
+#: In fetched code, the directory in which tasks start if the code is submitted from outside.
+FETCHED_START = f"{OWN_PACKAGES}/start"
 
 #: A compiler may read such files from anywhere in the project or the repository, as with `-I../include`.
 COMPILED_SUFFIXES = (

@@ -108,7 +108,7 @@ def options_of(spec: JobSpec) -> dict[str, Any]:
     if spec.arguments is None and (spec.count > hosts or spec.first_index or spec.indices or spec.is_array):
         indices = indices_of(spec)[::hosts]
         is_span = isinstance(indices, range) or len(indices) == 1
-        step["array"] = f"{indices[0]}-{indices[-1]}" if is_span else ids_text(indices).replace(" ", "")
+        step["array"] = f"{indices[0]}-{indices[-1]}" if is_span else ids_text(indices).replace(" ", ",")
     if spec.gang != spec.hosts:
         step["gang"] = "all" if spec.gang < 0 else spec.gang
     if spec.outputs and not (spec.reuse and spec.outputs == ALL_FILES):

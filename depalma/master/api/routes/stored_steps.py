@@ -76,6 +76,6 @@ def _step(api: Api, one: Ancestor, variables: Collection[str]) -> StoredStep:
 
 
 ROUTES = (
-    Route("GET", "/v1/origin/steps", Permission.LIST, steps, Mode.READ, "List the jobs behind a result as portable steps",
+    Route("GET", "/v1/origin/steps", Permission.OUTPUT, steps, Mode.READ, "List the jobs behind a result as steps",
           query=READ_QUERY | {"jobs", "env"}, returns=StoredSteps),
 )  # fmt: skip
