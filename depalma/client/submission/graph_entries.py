@@ -12,12 +12,12 @@ from depalma.client.options import JobOptions
 from depalma.model.jobs import OPTIONS
 
 #: The keys whose values name files, and in which variables are expanded.
-_PATHS = (
+PATHS = (
     "cwd", "stdin", "stdout", "stderr", "inputs", "outputs", "checkpoint", "project", "python", "image", "csv",
     "each_file",
 )  # fmt: skip
 _VARIABLE = re.compile(r"\$(?:\$|([A-Za-z_][A-Za-z0-9_]*)|\{([^{}]*)\})")
-_IN_HOME = re.compile(r"^\$(?:HOME|\{HOME\})(?=/|\Z)")
+_IN_HOME = re.compile(r"^\$(\$*)(?:HOME|\{HOME\})(?=/|\Z)")
 
 
 class _AlternativeEntry(TypedDict, total=False):
@@ -92,10 +92,11 @@ def _advice(key: str) -> str:
 def with_variables(entry: Mapping[str, Any]) -> dict[str, Any]:
     """Returns an entry with this process's variables in its paths and in `env`, as a shell expands those of options.
 
-    Words and arguments may be code or prose, so only a `$HOME` at their start is replaced. Errors: ValueError.
+    Words and arguments may be code or prose, so only a `$HOME` at their start is replaced. One more `$` before
+    that, or before a leading `~/`, keeps it as it is. Errors: ValueError.
     """
     found = dict(entry)
-    for key in entry.keys() & _PATHS:
+    for key in entry.keys() & PATHS:
         found[key] = _expanded(key, entry[key])
     if isinstance(env := entry.get("env"), Mapping):
         found["env"] = {name: _expanded(f"env: {name}", value) for name, value in env.items()}
@@ -121,7 +122,7 @@ def _expanded(key: str, value: object) -> object:
     if not isinstance(value, str):
         return value
     text = _VARIABLE.sub(value_of, value)
-    return os.path.expanduser(text) if value.startswith("~/") else text
+    return os.path.expanduser(text) if value.startswith("~/") else text[value.startswith("$~/") :]
 
 
 def _in_home(value: object) -> object:
@@ -129,4 +130,6 @@ def _in_home(value: object) -> object:
         return [_in_home(one) for one in value]
     if isinstance(value, dict):
         return {name: _in_home(one) for name, one in value.items()}
-    return _IN_HOME.sub(lambda _: os.path.expanduser("~"), value) if isinstance(value, str) else value
+    if not isinstance(value, str):
+        return value
+    return _IN_HOME.sub(lambda found: found[0][1:] if found[1] else os.path.expanduser("~"), value)

@@ -9,6 +9,7 @@ import click
 
 from depalma.client.jobs.origin import find_origin
 from depalma.ctl.command import command
+from depalma.ctl.commands.files.origin_graph import save_graph
 from depalma.ctl.render.output import print_document, show_ids
 from depalma.ctl.render.projects import image_lines, project_lines
 from depalma.ctl.render.text_format import clean, count, duration, listed, moment
@@ -29,14 +30,19 @@ _STANDINGS = {
 
 @command("origin", examples=("depalmactl origin figure.png", "depalmactl origin 42", "depalmactl origin 42.7 -o json"))
 @click.argument("result", metavar="FILE|JOB[.TASK]")
+@click.option("--output", "directory", metavar="DIR", help="Write the steps as a graph, with their code and inputs.")
+@click.option("--env", multiple=True, metavar="NAME", help="With --output, write the value of this variable too.")
 @click.pass_obj
-def origin(session: CliSession, result: str) -> None:
+def origin(session: CliSession, result: str, directory: str | None, env: tuple[str, ...]) -> None:
     """Show the steps behind a result, with their commands, data, code and times.
 
     A file is found by its bytes, whatever it is called now. If a file and a job have one name, the file is meant.
     """
     found = session.run(find_origin(result, lambda left: session.narrate(f"{count(left, 'task')} left to search")))
-    show_origin(session, found)
+    if directory is None and not env:
+        show_origin(session, found)
+    else:
+        save_graph(session, found, directory, env)
 
 
 def show_origin(session: CliSession, found: ResultOriginJson) -> None:
