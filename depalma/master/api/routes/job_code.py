@@ -52,7 +52,7 @@ async def code(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _check_has_code(api: Api, job: Job) -> None:
-    """Refuses a job that has neither a project snapshot nor a lock, unless it has a script and the caller owns the job."""
+    """Refuses a job with neither a snapshot nor a lock, unless it has a script and the caller owns the job."""
     if job.removed:
         raise Problem("output_gone", f"the code of job {job.id} was removed with its files")
     if job.spec.project is not None and (job.spec.project.source or job.spec.project.environment):
