@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import csv
 import os
 import posixpath
 import re
 import shutil
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -20,17 +20,21 @@ from depalma.client.project.project_snapshot import keep_all_files
 from depalma.client.routes import job_output
 from depalma.client.routes import jobs as job_routes
 from depalma.client.submission.graph_text import VALUE_OF, comment, step_text
+from depalma.client.submission.item_sources import Texts, sheet_of, texts_of
+from depalma.client.submission.tables import BadItems
 from depalma.client.transfers import blobs, job_code, result_files
 from depalma.client.transfers.task_archives import fetch_archive
 from depalma.client.transfers.trees import download_tree
 from depalma.common.files import merging, walker
 from depalma.errors import Rejected
-from depalma.model.data.each_file import giver_of
+from depalma.model.data.each_file import MAX_FILES, giver_of
 from depalma.model.data.path_claims import below, start_of
 from depalma.model.jobs import Dependency, JobSpec, Payload, Script, script_of
 from depalma.model.software.projects import FETCHED_LOCK, FETCHED_START
+from depalma.model.submission.best_tasks import best_text
 from depalma.model.submission.graph_steps import StoredStep, options_of
-from depalma.model.submission.map_rows import NamedRow, row_in
+from depalma.model.submission.item_names import default_by
+from depalma.model.submission.map_rows import NamedRow, Row, row_in
 from depalma.model.submission.map_template import REPLACEMENT
 from depalma.model.submission.scripts import interpreter_of, with_python
 from depalma.model.submission.typed_commands import ONE_VALUE, typed_words
@@ -164,6 +168,7 @@ class _Writer:
         if columns.literal_braces and has_braces and spec.arguments:
             keys["literal-braces"] = True
         if giver and giver.job in self._running:
+            keys |= {"by": spec.by} if spec.by else {}
             return (
                 keys if giver.each or not own else {"each-file": f"job:{self._names[giver.job]}/{own.pattern}"} | keys
             )
@@ -179,9 +184,16 @@ class _Writer:
                 places = yield from self._files(own.tree, lambda path: download_tree(own.tree, path))
                 above = next((here.removesuffix(name) for name, here in places.items()), "")
             inputs += (f"{above}{path}={path}" if above else path for path in own.paths)
+        # Without `by`, the cells of a job with own files are the parts of its names, and other jobs have only numbers.
+        by = spec.by or "/".join(f"{{{place + 1}}}" for place in range(columns.count if own else 0))
+        default = default_by(columns, rows) if len(rows) <= MAX_FILES and not spec.hosts else ""
+        if default and not by:
+            self._doubts.append("its results were in numbered directories, and those of the step have names")
+        keys |= {"by": by} if by and (columns.names or by not in (default, "{1}")) else {}
         if not columns.names:
             return {"arguments": [list(row) if len(row) > 1 else row[0] for row in rows]} | keys
-        return {"csv": (yield from self._file(f"{self._names[self._job]}.csv", _sheet(columns.names, rows)))} | keys
+        sheet = _sheet(columns.names, rows, texts_of(typed_words(spec), {"by": by, "inputs": inputs}))
+        return {"csv": (yield from self._file(f"{self._names[self._job]}.csv", sheet))} | keys
 
     def _code(self, spec: JobSpec) -> ApiCall[str]:
         """Fetches the snapshot and the lock of a job, and returns their directory; empty if it has neither."""
@@ -283,14 +295,15 @@ def _add_dependency(one: Dependency, name: str, step: dict[str, Any], options: d
     """Adds to a step what makes it wait for the step `name`, and take its files or its checkpoint."""
 
     def source(task: int | None) -> str:
-        return f"job:{name}" if task is None else f"job:{name}.{task}"
+        chosen = task if one.best is None else best_text(one.best)
+        return f"job:{name}" if chosen is None else f"job:{name}.{chosen}"
 
     if one.files:
         step["input"].append(source(one.task) + f"={one.files}" * (one.files != "."))
     if one.checkpoint:
         options["checkpoint"] += f"={source(one.checkpoint_task)}"
     is_implied = one.when == "ok" if one.files or one.gives_tasks else one.checkpoint and one.when == "any"
-    if one.each or not is_implied:
+    if one.each or not (is_implied or one.best is not None):
         step["after-each" if one.each else "after"].append(name if one.when == "ok" else f"{name}:{one.when}")
 
 
@@ -299,7 +312,7 @@ def _input(here: str, name: str) -> str:
     return here if here == name and "/" not in here else f"{here}={name}"
 
 
-def _rows_in(spec: JobSpec, packed: bytes) -> list[tuple[str, ...]]:
+def _rows_in(spec: JobSpec, packed: bytes) -> list[Row]:
     """Returns the cells of each item of a job. Errors: _NoStep if a list or a sheet would give the tasks others."""
     rows = []
     for position in range(0, items.count(packed), spec.hosts or 1):
@@ -313,17 +326,17 @@ def _rows_in(spec: JobSpec, packed: bytes) -> list[tuple[str, ...]]:
     return rows
 
 
-def _sheet(names: Sequence[str], rows: Sequence[Sequence[str]]) -> bytes:
-    """Returns a CSV file. A cell is in quotes if it would be cut or trimmed without them."""
+def _sheet(names: Row, rows: list[Row], texts: Texts) -> bytes:
+    """Returns a CSV file. Errors: _NoStep if a step with these texts would read other rows from it."""
 
     def cell(text: str) -> str:
         return '"' + text.replace('"', '""') + '"' if re.search(r'[,;\t"\r\n]|\A\s|\s\Z', text) else text
 
-    if not all(map(any, rows)) or any(
-        len(text) > csv.field_size_limit() or "\r" in text for row in rows for text in row
-    ):
-        raise _NoStep("a sheet cannot hold its rows")
-    return "".join(",".join(map(cell, row)) + "\n" for row in (names, *rows)).encode()
+    data = "".join(",".join(map(cell, row)) + "\n" for row in (names, *rows)).encode()
+    with suppress(BadItems):
+        if sheet_of(data, "", texts, ())[:2] == (rows, names):
+            return data
+    raise _NoStep("a sheet cannot hold its rows")
 
 
 def _may_join(new: Path, there: Path) -> bool:

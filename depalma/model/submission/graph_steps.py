@@ -32,7 +32,7 @@ LEFT_OUT = frozenset({
 TRANSLATED = frozenset({
     "kind", "argv", "line", "shell", "script", "columns", "arguments", "each_file", "count", "first_index", "indices",
     "is_array", "gang", "after", "env", "inputs", "stdin", "data", "project", "image", "outputs", "checkpoint",
-    "memory_max_bytes", "warn_before_s",
+    "by", "memory_max_bytes", "warn_before_s",
 })  # fmt: skip
 PLAIN = [one for one in OPTIONS.values() if one.usage and one.field not in LEFT_OUT | TRANSLATED]
 _WRITTEN = TRANSLATED.union(option.field for option in PLAIN)
@@ -65,6 +65,7 @@ def portable(spec: JobSpec) -> JobSpec:
         project=spec.project and replace(spec.project, origins={}),
         image=spec.image and spec.image.summary(),
         script=replace(script, path="", beside=".") if (script := script_of(spec)) else False,
+        each_file=spec.each_file and replace(spec.each_file, local_paths=(), packed_from=""),
         after=tuple(replace(one, job_name="") for one in spec.after),
     )
 
