@@ -102,7 +102,7 @@ def watch(state: ClusterState, job: Job, at: float) -> Steps[None]:
 
 def seeks_partners(jobs: Mapping[int, Job], job: Job) -> bool:
     """Returns whether a job waits for the leader to compare names, all of which are known by now."""
-    if job.pairs is not None or not job.blocked:
+    if job.pairs is not None or not job.blocked or job.held or job.suspension:
         return False
     if lacks_tasks(job.spec) and job.spec.each_file and job.spec.each_file.pattern:
         return False
@@ -345,6 +345,8 @@ def _bit(job: Job, one: Dependency) -> int:
 
 def waiting_for(job: Job) -> str:
     """Returns in one line what a job that waits for others waits for; empty if for nothing."""
+    if not job.unmet and job.pairs is None:
+        return "waits until its tasks are paired with those of the jobs that it follows"
     if not job.unmet:
         return (
             "waits until its files are found, for which a host may have to gather them"
