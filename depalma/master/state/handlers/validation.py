@@ -370,6 +370,11 @@ def _texts_problem(spec: JobSpec) -> LogCommandRejected | None:
     for field, name in (("group", spec.group), ("on_host", spec.on_host)):
         if name and (wrong := name_problem(field, name)):
             return wrong
+    if (graph := spec.graph) is not None:
+        if wrong := text_problem("graph.name", graph.name) or text_problem("graph.step", graph.step):
+            return wrong
+        if _too_long([*graph.parameters.keys(), *graph.parameters.values()]):
+            return bad_field("graph.parameters", sorted(graph.parameters), f"{_MAX_TEXT_BYTES} characters, no NUL")
     if spec.tags and (wrong := tags_problem(spec.tags)):
         return wrong
     if spec.python and not _PYTHON.fullmatch(spec.python):
@@ -434,7 +439,7 @@ def _files_problem(spec: JobSpec) -> LogCommandRejected | None:
     if len(spec.outputs) > MAX_GLOBS or any(not glob or len(glob) > 1000 for glob in spec.outputs):
         return bad_field("outputs", list(spec.outputs), f"at most {MAX_GLOBS} globs of 1 to 1000 characters")
     for glob in spec.outputs:
-        if glob.startswith("/") or "\0" in glob or any(part in ("", ".", "..") for part in glob.split("/")):
+        if glob.startswith("/") or "\0" in glob or {"", ".", ".."} & {*glob.replace("//}", "}").split("/")}:
             return bad_field("outputs", glob, "paths below the scratch directory, with no '..', '.' or empty part")
     if spec.inputs is not None and not spec.inputs.digest:
         return bad_field("inputs", "no digest", "the digest of an archive that is a blob")
