@@ -95,7 +95,7 @@ class Client(
         options: dict[str, object] = {"project": project, "packages": packages, "python": python, "image": image}
         core = ClientCore(chosen, deadline_s=deadline_s, patience_s=patience_s, echo=echo, project_options=options)
         super().__init__(lifetime.registered(core))
-        self.origin = chosen.origin
+        self.chosen_by = chosen.origin
         self.endpoints = self._core.endpoints
         _clients.add(self)
 

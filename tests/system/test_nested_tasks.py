@@ -91,7 +91,7 @@ def test_a_command_may_submit_too(client: Client) -> None:
 
 def test_a_task_may_name_the_cluster_itself(cluster: LocalCluster, client: Client) -> None:
     given = {"DEPALMA_MASTERS": cluster.masters[0], "DEPALMA_TOKEN_FILE": cluster.token_file, "DEPALMA_CA": cluster.ca}
-    job = client.map(lambda how: (Client().origin, waits(how)), ["wait"], env=given)
+    job = client.map(lambda how: (Client().chosen_by, waits(how)), ["wait"], env=given)
     assert list(job.results()) == [("DEPALMA_MASTERS", 7)]
 
 
