@@ -105,7 +105,7 @@ def there(start_cluster) -> Iterator[User]:
 
 @pytest.fixture
 def forgetful(start_cluster) -> Iterator[User]:
-    yield from _user_of_new_cluster(start_cluster, history_jobs=1, blob_grace_s=0.5)
+    yield from _user_of_new_cluster(start_cluster, history_jobs=1)
 
 
 @pytest.fixture(autouse=True)

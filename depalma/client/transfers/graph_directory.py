@@ -35,7 +35,6 @@ from depalma.model.submission.best_tasks import best_text
 from depalma.model.submission.graph_steps import StoredStep, options_of
 from depalma.model.submission.item_names import default_by
 from depalma.model.submission.map_rows import NamedRow, Row, row_in
-from depalma.model.submission.map_template import REPLACEMENT
 from depalma.model.submission.scripts import interpreter_of, with_python
 from depalma.model.submission.typed_commands import ONE_VALUE, typed_words
 from depalma.model.task_states import CUT_SHORT_STATES
@@ -163,12 +162,8 @@ class _Writer:
     def _items(self, spec: JobSpec, inputs: list[str]) -> ApiCall[dict[str, Any]]:
         """Returns the keys that give a step its tasks, and adds the tasks' own files to `inputs`."""
         columns, own, giver = spec.columns or ONE_VALUE, spec.each_file, giver_of(spec)
-        has_braces = any(found[0] != "{}" for word in typed_words(spec) for found in REPLACEMENT.finditer(word))
-        keys: dict[str, Any] = {}
-        if columns.literal_braces and has_braces and spec.arguments:
-            keys["literal-braces"] = True
+        keys: dict[str, Any] = {"by": spec.by} if spec.by else {}
         if giver and giver.job in self._running:
-            keys |= {"by": spec.by} if spec.by else {}
             return (
                 keys if giver.each or not own else {"each-file": f"job:{self._names[giver.job]}/{own.pattern}"} | keys
             )
@@ -189,7 +184,7 @@ class _Writer:
         default = default_by(columns, rows) if len(rows) <= MAX_FILES and not spec.hosts else ""
         if default and not by:
             self._doubts.append("its results were in numbered directories, and those of the step have names")
-        keys |= {"by": by} if by and (columns.names or by not in (default, "{1}")) else {}
+        keys = {"by": by} if by and (columns.names or by not in (default, "{1}")) else {}
         if not columns.names:
             return {"arguments": [list(row) if len(row) > 1 else row[0] for row in rows]} | keys
         sheet = _sheet(columns.names, rows, texts_of(typed_words(spec), {"by": by, "inputs": inputs}))

@@ -18,15 +18,18 @@ from depalma.model.jobs import OPTIONS, JobSpec, Project, script_of
 from depalma.model.options import Option
 from depalma.model.software.images import IMAGE_PYTHON
 from depalma.model.submission.arrays import indices_of
+from depalma.model.submission.cells import fills_options, is_map, places_in_options
+from depalma.model.submission.map_template import REPLACEMENT
 from depalma.model.submission.reuse import ALL_FILES
-from depalma.model.submission.typed_commands import is_strict
+from depalma.model.submission.typed_commands import ONE_VALUE, is_strict, typed_words
 from depalma.model.text.id_lists import ids_text
 
 #: These fields say for whom, when and on which hosts a job has run, or concern only functions. A step leaves them out.
 LEFT_OUT = frozenset({
     "name", "user", "priority", "tags", "group", "on_host", "labels", "prefer", "resources", "limits", "alternatives",
     "pack", "preempt", "hold", "open", "start_at", "start_within_s", "task_start_within_s", "survive_s", "code_index",
-    "share", "readers", "keep", "mail_type", "mail_user", "unreadable_stdin", "host_cwd", "isolate",
+    "share", "readers", "keep", "mail_type", "mail_user", "unreadable_stdin", "host_cwd", "isolate", "no_reuse",
+    "option_places",
 })  # fmt: skip
 #: A step has these in a form of its own, or as files. It has each other option as it is.
 TRANSLATED = frozenset({
@@ -98,8 +101,16 @@ def doubts_of(spec: JobSpec) -> Iterator[str]:
     """Yields why the step of a job may give other results than the job."""
     if spec.image and spec.image.packages:
         yield f"the versions of {', '.join(spec.image.packages)} on top of its image are not locked"
+    if is_map(spec) and fills_options(_as_step(spec)) and not fills_options(spec):  # as in the jobs of 0.7
+        yield "a step replaces the braces in its variables and outputs, and the job did not"
     if spec.shell == "/bin/sh":
         yield "its line ran in /bin/sh, and a step's runs in Bash"
+
+
+def _as_step(spec: JobSpec) -> JobSpec:
+    """Returns a map with the braces of its options as the masters would now read them."""
+    spec = replace(spec, columns=ONE_VALUE) if _keeps_braces(spec) else spec
+    return replace(spec, option_places=places_in_options(replace(spec, each_file=None, reads=())))
 
 
 def options_of(spec: JobSpec) -> dict[str, Any]:
@@ -110,6 +121,8 @@ def options_of(spec: JobSpec) -> dict[str, Any]:
         indices = indices_of(spec)[::hosts]
         is_span = isinstance(indices, range) or len(indices) == 1
         step["array"] = f"{indices[0]}-{indices[-1]}" if is_span else ids_text(indices).replace(" ", ",")
+    if _keeps_braces(spec):
+        step["literal-braces"] = True
     if spec.gang != spec.hosts:
         step["gang"] = "all" if spec.gang < 0 else spec.gang
     if spec.outputs and not (spec.reuse and spec.outputs == ALL_FILES):
@@ -137,6 +150,13 @@ def options_of(spec: JobSpec) -> dict[str, Any]:
     if spec.warn_before_s:
         step["signal"] += f"@{spec.warn_before_s:.0f}"
     return step
+
+
+def _keeps_braces(spec: JobSpec) -> bool:
+    """Returns whether a step needs `literal-braces`. A job with arguments and without columns replaces only `{}`."""
+    if spec.columns is not None or spec.arguments is None:
+        return bool(spec.columns and spec.columns.literal_braces)
+    return any(found[0] != "{}" for word in typed_words(spec) for found in REPLACEMENT.finditer(word))
 
 
 def _line(spec: JobSpec) -> str:
