@@ -24,6 +24,7 @@ from depalma.client.methods.cluster import ClusterMethods, CodeVersion, acknowle
 from depalma.client.methods.data_sets import DataSetMethods, ValueMethods
 from depalma.client.methods.hosts import HostMethods
 from depalma.client.methods.jobs import HasId, JobMethods, add_schedule, find_ids
+from depalma.client.methods.origin import OriginMethods
 from depalma.client.methods.scheduling_policy import SchedulingPolicyMethods
 from depalma.client.methods.users import UsersMethods
 from depalma.client.methods.webhooks import WebhookMethods
@@ -54,6 +55,7 @@ class Client(
     UsersMethods,
     ValueMethods,
     DataSetMethods,
+    OriginMethods,
     WebhookMethods,
     CoreOwner,
     Caller,
@@ -93,7 +95,7 @@ class Client(
         options: dict[str, object] = {"project": project, "packages": packages, "python": python, "image": image}
         core = ClientCore(chosen, deadline_s=deadline_s, patience_s=patience_s, echo=echo, project_options=options)
         super().__init__(lifetime.registered(core))
-        self.origin = chosen.origin
+        self.chosen_by = chosen.origin
         self.endpoints = self._core.endpoints
         _clients.add(self)
 

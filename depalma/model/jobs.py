@@ -98,6 +98,7 @@ class DataVersion(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields
     user: str = ""  #: whose data set it is
     path: str = ""  #: where tasks find it; empty = under its name
     hub: HubPin | None = None  #: for a name that begins with `hf://`; the client fills in this and `tree`
+    made_by: Dependency | None = None  #: the job or task whose files this version is; None = it was uploaded
 
     @property
     def needs_pin(self) -> bool:
@@ -509,8 +510,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
         "with a minus, as in -accuracy, the highest.", seen_by="readers", compared="never")] = ""
     each_file: Annotated[EachFile | None, Option("--each-file SOURCE/GLOB", "text", "files", label="For each of",
         not_in=_ATTENDED, scheduled=False, nested=False, help="Run a task for each file that matches in the results "
-        "of a job or in a data set: job:42/shards/*.txt, data:corpus/**/*.txt. It gets only that file, at {}.",
-        seen_by="readers", compared="by_contents", braces="filled")] = None
+        "of a job, in a data set, or with `map` here: job:42/shards/*.txt, data:corpus/**/*.txt, 'raw/*.fq'. "
+        "It gets only that file, at {}.", seen_by="readers", compared="by_contents", braces="filled")] = None
     reuse: Annotated[bool, Option("--reuse", "switch", "files", label="Reuses results", not_in=("notebook",),
         nested=False, help="Do not run a task whose command, code and inputs equal those of an earlier one with "
         "this option: take its result. Tasks can then read only what they are given.", seen_by="everybody")] = False
