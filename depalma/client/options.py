@@ -150,8 +150,8 @@ class JobOptions(ChangeOptions, total=False):
     `hf://ORG/NAME[@REVISION]` is a model of the Hugging Face Hub, and `/PATTERN` after that takes only some of its
     files. Default: none."""
     each_file: str
-    """For a command: a task for each file that matches in the results of a job or in a data set, such as
-    `"job:split/shards/*.txt"` or `"data:corpus/**/*.txt"`. It gets only that file, at `{}`. Default: none."""
+    """For a command: a task for each file that matches here, in the results of a job or in a data set: `"raw/*.fq"`,
+    `"job:split/shards/*.txt"`, `"data:corpus/**/*.txt"`. It gets only that file, at `{}`. Default: none."""
     by: str
     """For a command with items: the column, or a text such as `"{sample}_{lane}"`, for each value of which there is a
     task. The value is the task's name. Default: the first columns that tell the rows apart."""
@@ -161,6 +161,9 @@ class JobOptions(ChangeOptions, total=False):
     `task.outputs()` fetches them. Default: none."""
     reuse: bool
     """Whether a task that equals an earlier one with this option takes its result, and does not run. Default: False."""
+    no_reuse: bool
+    """Like `reuse`, but every task runs, and `job.explain()` then says which files differ from those that it would have
+    taken. A copy is sealed only if its job was. Default: False."""
     reads: str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
     """Files or directories of a shared disk that tasks with `reuse` may read, which are otherwise sealed. They count by
     their names, sizes and times. With `{}`, each command of a map has its own. Default: none."""

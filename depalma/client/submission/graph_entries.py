@@ -12,9 +12,12 @@ from depalma.client.options import JobOptions
 from depalma.model.jobs import OPTIONS
 
 #: The keys whose values name files, and in which variables are expanded.
-_PATHS = ("cwd", "stdin", "stdout", "stderr", "inputs", "outputs", "checkpoint", "project", "python", "image")
+PATHS = (
+    "cwd", "stdin", "stdout", "stderr", "inputs", "outputs", "checkpoint", "project", "python", "image", "csv",
+    "each_file",
+)  # fmt: skip
 _VARIABLE = re.compile(r"\$(?:\$|([A-Za-z_][A-Za-z0-9_]*)|\{([^{}]*)\})")
-_IN_HOME = re.compile(r"^\$(?:HOME|\{HOME\})(?=/|\Z)")
+_IN_HOME = re.compile(r"^\$(\$*)(?:HOME|\{HOME\})(?=/|\Z)")
 
 
 class _AlternativeEntry(TypedDict, total=False):
@@ -32,7 +35,8 @@ class _Keywords(JobOptions, total=False):
     in_scratch: bool
     no_project: bool
     array: int | str
-    arguments: list[str | list[str]]
+    arguments: list[str | list[str]] | dict[str, list[str]]
+    csv: str
     literal_braces: bool
     # What a file can say of these, which take more in Python:
     after: str | list[str]  # type: ignore[misc]
@@ -88,15 +92,16 @@ def _advice(key: str) -> str:
 def with_variables(entry: Mapping[str, Any]) -> dict[str, Any]:
     """Returns an entry with this process's variables in its paths and in `env`, as a shell expands those of options.
 
-    Words and arguments may be code or prose, so only a `$HOME` at their start is replaced. Errors: ValueError.
+    Words and arguments may be code or prose, so only a `$HOME` at their start is replaced. One more `$` before
+    that, or before a leading `~/`, keeps it as it is. Errors: ValueError.
     """
     found = dict(entry)
-    for key in entry.keys() & _PATHS:
+    for key in entry.keys() & PATHS:
         found[key] = _expanded(key, entry[key])
     if isinstance(env := entry.get("env"), Mapping):
         found["env"] = {name: _expanded(f"env: {name}", value) for name, value in env.items()}
     for key in ("command", "arguments"):
-        if isinstance(entry.get(key), list):
+        if isinstance(entry.get(key), list | dict):
             found[key] = _in_home(entry[key])
     return found
 
@@ -117,10 +122,14 @@ def _expanded(key: str, value: object) -> object:
     if not isinstance(value, str):
         return value
     text = _VARIABLE.sub(value_of, value)
-    return os.path.expanduser(text) if value.startswith("~/") else text
+    return os.path.expanduser(text) if value.startswith("~/") else text[value.startswith("$~/") :]
 
 
 def _in_home(value: object) -> object:
     if isinstance(value, list):
         return [_in_home(one) for one in value]
-    return _IN_HOME.sub(lambda _: os.path.expanduser("~"), value) if isinstance(value, str) else value
+    if isinstance(value, dict):
+        return {name: _in_home(one) for name, one in value.items()}
+    if not isinstance(value, str):
+        return value
+    return _IN_HOME.sub(lambda found: found[0][1:] if found[1] else os.path.expanduser("~"), value)

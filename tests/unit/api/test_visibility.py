@@ -49,6 +49,7 @@ EVERYBODY, READERS, OWNER, NOBODY = Audience
 PUBLIC_TEXTS = {
     "name", "user", "tags", "group", "on_host", "python", "labels", "prefer", "resources", "limits", "warn_signal",
     "ports", "share", "readers", "gpu_model", "alternatives.resources", "alternatives.gpu_model",
+    "graph.name", "graph.step",
 }  # fmt: skip
 #: Without these demands, a marked job can run on the host of the test.
 ANY_HOST: dict[str, Any] = {
@@ -96,7 +97,10 @@ class Scene:
         variants = (command, replace(call, function=""), replace(call, function_pickle=None))
         for number, variant in enumerate(variants):
             at = time.time()
-            apply(c.AddSchedule("", f"s{number}", replace(variant, after=()), "@daily", "UTC", at, at), self._origin)
+            apply(
+                c.AddSchedule("", f"s{number}", replace(variant, after=(), graph=None), "@daily", "UTC", at, at),
+                self._origin,
+            )
         self._submit("dependent", variants[-1])
 
         runnable = replace(command, after=(), **ANY_HOST)
@@ -153,6 +157,8 @@ class Scene:
     def paths(self, route: Route, situation: str = "") -> Iterator[str]:
         """Yields the paths of a route for the job in one situation, or for all marked jobs."""
         jobs = [self.jobs[situation]] if situation else list(self.jobs.values())
+        if route.path == "/v1/origin":
+            yield from (f"{route.path}?jobs={job}" for job in jobs)
         values = WIDER_QUERY | {"at": str(time.time()), "host": "h1"} if "at" in route.query else WIDER_QUERY
         query = "&".join(f"{name}={value}" for name, value in values.items() if name in route.query)
         for job in jobs if "{job}" in route.path or "{task}" in route.path else jobs[:1]:

@@ -202,8 +202,12 @@ def _each_file_problem(spec: JobSpec) -> LogCommandRejected | None:
     given = own.pattern or ", ".join(own.paths)
     if spec.kind != "command" or spec.open or spec.gang or (own.paths and spec.cwd):
         return bad_field("each_file", given, "only for a command in a scratch directory, without open, gang or hosts")
-    data = own.data or DataVersion("")
-    if len(own.paths) > MAX_GLOBS or _too_long([own.pattern, own.packed_from, data.name, data.user, *own.paths]):
+    data, texts = own.data or DataVersion(""), (*own.paths, *own.local_paths)
+    if (
+        len(texts) > 2 * MAX_GLOBS
+        or len(own.paths) > MAX_GLOBS
+        or _too_long([own.pattern, own.packed_from, data.name, data.user, *texts])
+    ):
         return bad_field("each_file", given, f"at most {MAX_GLOBS} paths and {_MAX_TEXT_BYTES} characters, no NUL")
     if own.tree is not None and (wrong := bad_digest("each_file.tree.digest", own.tree.digest)):
         return wrong
@@ -367,6 +371,11 @@ def _texts_problem(spec: JobSpec) -> LogCommandRejected | None:
     for field, name in (("group", spec.group), ("on_host", spec.on_host)):
         if name and (wrong := name_problem(field, name)):
             return wrong
+    if (graph := spec.graph) is not None:
+        if wrong := text_problem("graph.name", graph.name) or text_problem("graph.step", graph.step):
+            return wrong
+        if _too_long([*graph.parameters.keys(), *graph.parameters.values()]):
+            return bad_field("graph.parameters", sorted(graph.parameters), f"{_MAX_TEXT_BYTES} characters, no NUL")
     if spec.tags and (wrong := tags_problem(spec.tags)):
         return wrong
     if spec.python and not _PYTHON.fullmatch(spec.python):
@@ -375,6 +384,8 @@ def _texts_problem(spec: JobSpec) -> LogCommandRejected | None:
         return bad_field("argv", list(spec.argv), f"at most {_MAX_TEXT_BYTES} characters together, no NUL")
     if _too_long([spec.line]):
         return bad_field("line", spec.line, f"at most {_MAX_TEXT_BYTES} characters, no NUL")
+    if _too_long([spec.by]):
+        return bad_field("by", spec.by, f"at most {_MAX_TEXT_BYTES} characters, no NUL")
     for key in spec.env:
         if not key or "=" in key:
             return bad_field("env", key and key.partition("=")[0] + "=...", "names that are not empty and have no '='")
@@ -429,7 +440,7 @@ def _files_problem(spec: JobSpec) -> LogCommandRejected | None:
     if len(spec.outputs) > MAX_GLOBS or any(not glob or len(glob) > 1000 for glob in spec.outputs):
         return bad_field("outputs", list(spec.outputs), f"at most {MAX_GLOBS} globs of 1 to 1000 characters")
     for glob in spec.outputs:
-        if glob.startswith("/") or "\0" in glob or any(part in ("", ".", "..") for part in glob.split("/")):
+        if glob.startswith("/") or "\0" in glob or {"", ".", ".."} & {*glob.replace("//}", "}").split("/")}:
             return bad_field("outputs", glob, "paths below the scratch directory, with no '..', '.' or empty part")
     if spec.inputs is not None and not spec.inputs.digest:
         return bad_field("inputs", "no digest", "the digest of an archive that is a blob")
