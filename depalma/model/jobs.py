@@ -307,7 +307,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     #: an archive (task_files.py), unpacked into the scratch directory before the start
     inputs: Annotated[Payload | None, Option("--input PATH[=NAME]", "texts", "files", nested=False,
         help="A file or directory to put into the scratch directory first. job:42 waits for that job, and brings its "
-        "files; job:42.7 does so for one task.", seen_by="owner", compared="by_contents", braces="own")] = None
+        "files; job:42.7 does so for one task, and job:42.best:loss for that with the lowest loss.",
+        seen_by="owner", compared="by_contents", braces="own")] = None
     outputs: Annotated[tuple[str, ...], Option("--output GLOB", "texts", "files", label="Result files",
         form="Such as *.png", nested=False,
         help="Keep these files when a task ends. Get them with `result --output`. In a map, {} names a task's own.",
