@@ -92,6 +92,7 @@ def test_a_name_that_is_never_reported_fails_the_job(ctl: Ctl, client: Client) -
     line = "echo loss=1 >&3; sleep {}"
     assert "reported: loss" in ctl("map", "--wait", "--prune", "los", line, ":::", "0", "300", code=1).stderr
     assert [task.state for task in client.job("last").tasks()] == ["failed", "cancelled"]
+    assert "has failed: task" in ctl("why", "last").stdout
 
 
 def test_the_command_line_prunes_and_shows_it(ctl: Ctl, client: Client, wait_until: Any) -> None:

@@ -15,7 +15,7 @@ from depalma.master.state.queries.never_starts import never_warning
 from depalma.master.state.queries.obstacles import public_reason
 from depalma.master.state.queries.placement_reasons import waiting_reason
 from depalma.master.state.queries.queue_position import jobs_ahead, reached_limits
-from depalma.master.state.queries.views import job_reason
+from depalma.master.state.queries.views import is_cancelled_by_failure, job_reason
 from depalma.master.state.queries.waits import installing_text
 from depalma.master.state.queue.dependencies import waiting_for
 from depalma.master.state.queue.eligibility import fit_now, lasting_misfits, misfit, tasks_beside
@@ -108,7 +108,7 @@ def is_fetching_data(job: Job) -> bool:
 def _ending(job: Job, quotes: Quotes) -> str:
     """Returns a sentence on how a job has ended or why it was cancelled."""
     reason = job_reason(job, quotes)
-    if job.cancelled:
+    if job.cancelled and not is_cancelled_by_failure(job):
         return f"Job {job.id} was {reason}."
     verb = STATES[job.state()].verb
     ending = verb if verb.startswith("was ") else f"has {verb}"

@@ -97,10 +97,14 @@ def command_of(spec: JobSpec) -> str:
     return spec.function or spec.name or "function"
 
 
+def is_cancelled_by_failure(job: Job) -> bool:
+    """Returns whether a job has ended since one task has failed for all, as for a misspelt `prune`."""
+    return job.is_final and bool(job.cancel_reason) and job.unmet_need is None and job.first_bad >= 0
+
+
 def job_reason(job: Job, quotes: Quotes = NO_QUOTES) -> str:
     """Returns in one line how a job failed or was cancelled; empty if it did not."""
-    # A job that has failed for a mistake in its options has cancelled its other tasks itself.
-    if job.cancelled and not (job.cancel_reason and job.unmet_need is None and job.first_bad >= 0):
+    if job.cancelled and not is_cancelled_by_failure(job):
         if job.cancelled_by:
             by = f" by {job.cancelled_by}"
         elif job.cancel_reason:
