@@ -279,10 +279,7 @@ class DependencyJson(TypedDict, total=False):
     job_name: str
     gives_tasks: bool
     by_name: bool
-<<<<<<< HEAD
     best: str | None
-=======
->>>>>>> 99
 
 class DirectoryChoiceJson(TypedDict, total=False):
     is_shared: bool
@@ -295,6 +292,7 @@ class EachFileJson(TypedDict, total=False):
     pattern: str
     data: DataVersionJson | None
     packed_from: str
+    local_paths: list[str]
 
 class EmptyJson(TypedDict, total=False): ...
 
@@ -843,11 +841,10 @@ class JobSpecJson(TypedDict, total=False):
     each_file: EachFileJson | None
     reuse: bool
     reads: list[str]
-    by: str
-<<<<<<< HEAD
-=======
     graph: GraphStepJson | None
->>>>>>> 99
+    by: str
+    option_places: list[str]
+    no_reuse: bool
 
 class JobUsageJson(TypedDict, total=False):
     cpus: float
@@ -1515,6 +1512,17 @@ class StoredItemJson(TypedDict, total=False):
     is_kept: bool
     shared_bytes: int
     shared_with: list[str]
+
+class StoredStepJson(TypedDict, total=False):
+    job: int
+    name: str
+    spec: dict[str, Any] | None
+    withheld: list[str]
+    obstacles: list[str]
+    doubts: list[str]
+
+class StoredStepsJson(TypedDict, total=False):
+    steps: list[StoredStepJson]
 
 class SubmitDirectoryJson(TypedDict, total=False):
     path: str

@@ -21,12 +21,8 @@ from depalma.client.submission.job_inputs import split_inputs
 from depalma.client.submission.specs import JobOptions, PreparedJob
 from depalma.errors import DepalmaError
 from depalma.model import Dependency
-<<<<<<< HEAD
-from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS
-from depalma.model.submission.best_tasks import split_best
-=======
 from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS, GraphStep
->>>>>>> 99
+from depalma.model.submission.best_tasks import split_best
 from depalma.model.submission.reuse import ReuseForecast
 from depalma.model.text.id_lists import parse_ids
 from depalma.model.text.names import normalised
@@ -285,16 +281,9 @@ def resolved(prepared_jobs: Mapping[str, tuple[PreparedJob, list[_Named]]], grap
             if job not in positions:
                 where = f"{name}: {'inputs' if other.files else 'after'}"
                 raise GraphError(f"{where}: there is no {other.job!r} in the graph; allowed: {', '.join(positions)}")
-<<<<<<< HEAD
             after.append(Dependency(positions[job], other.when, other.each, other.files, task=task, best=best))
-        spec = msgspec.structs.replace(
-            prepared.spec, after=(*(_in_graph(name, one, positions) for one in prepared.spec.after), *after)
-        )
-=======
-            after.append(Dependency(positions[job], other.when, other.each, other.files, task=task))
         after[:0] = (_in_graph(name, one, positions) for one in prepared.spec.after)
         spec = msgspec.structs.replace(prepared.spec, after=tuple(after), graph=GraphStep(name=graph, step=name))
->>>>>>> 99
         jobs[name] = msgspec.structs.replace(prepared, spec=spec)
     return jobs
 

@@ -7,17 +7,11 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-<<<<<<< HEAD
-from depalma import items
-from depalma.common.event_loop import Slices
-from depalma.common.files import names
-from depalma.master.api.best_tasks import with_best_checked
-=======
 from depalma.common.event_loop import Slices, in_slices
+from depalma.master.api.best_tasks import with_best_checked
 from depalma.master.api.followers import Followers
 from depalma.master.api.item_checks import check_names
 from depalma.master.api.join_limits import check_growth, check_limits
->>>>>>> 99
 from depalma.master.api.permissions import not_a_reader
 from depalma.master.api.problems import Problem, bad_field
 from depalma.master.api.services import RequestContext
@@ -86,12 +80,7 @@ async def _with_versions(api: RequestContext, spec: JobSpec, graph: Sequence[Job
 
     `graph` has all specs of the graph that the job belongs to. The negative job ids -1, -2, … refer to these.
     """
-<<<<<<< HEAD
-    if not graph:
-        (spec,) = _with_followed_tasks(api.state.jobs, [spec])
     spec = replace(spec, after=tuple([await with_best_checked(api, one, graph) for one in spec.after]))
-=======
->>>>>>> 99
     if spec.each_file is not None:
         spec = await _with_own_tree(api, spec, spec.each_file)
     elif spec.by:

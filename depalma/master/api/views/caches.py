@@ -122,13 +122,9 @@ class Caches:
         self._jobs: _Recent[int, JobCache] = _Recent(lambda cache: cache.figures.rows, _MAX_TASKS)
         self._archived: _Recent[JobSearch, _Archived] = _Recent(lambda each: each.size, _MAX_JOBS)
         self._changed: set[Key] = set()
-<<<<<<< HEAD
         self.dependents = _LaterJobs(lambda _, job: source_jobs(job.spec.sources) | {one.job for one in job.spec.after})
         self.children = _LaterJobs(lambda state, job: (above.id for above in islice(lineage(job, state.jobs), 1, 2)))
-=======
-        self.dependents = _Dependents()
         self.files = FileSearch()
->>>>>>> 99
         self.unpacking = asyncio.Semaphore(2)  #: archives are read in threads that blobs need too
 
     def changed(self, keys: Collection[Key]) -> None:

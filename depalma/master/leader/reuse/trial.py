@@ -19,12 +19,8 @@ from depalma.master.state.handlers.graphs import with_ids
 from depalma.master.state.handlers.reuse import apply_comparison
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.awaited_ends import end_of
-<<<<<<< HEAD
 from depalma.master.state.queue.best_tasks import NoBest, choose
-from depalma.master.state.queue.dependencies import is_met_by
-=======
 from depalma.master.state.queue.dependencies import is_met_by, seeks_partners
->>>>>>> 99
 from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, inherit
 from depalma.master.state.steps import Steps
 from depalma.model import JobSpec
