@@ -18,7 +18,7 @@ reuse: true
 parameters: {copies: 2}
 jobs:
   figure: {input: "job:repeat", command: "cat */all.txt > figure.png"}
-  repeat: {after-each: count, input: "job:count", command: "yes {} | head -{copies} > all.txt || true", env: {KEY: hush}}
+  repeat: {after-each: count, input: "job:count", command: "yes {} | head -{copies} >all.txt || :", env: {KEY: hush}}
   count: {each-file: "data:corpus/*.txt", command: "wc -w {} > n.txt"}
 """
 
@@ -105,7 +105,7 @@ def test_small_and_large_files_are_found_by_another_leader(fresh_cluster, tmp_pa
     cluster.kill(cluster.leader())
 
     async def makers() -> list[int]:
-        async with AsyncClient(cluster.masters, token_file=cluster.token_file) as client:
+        async with AsyncClient(cluster.masters, token_file=cluster.token_file, ca=cluster.ca) as client:
             return [(await client.origin(file)).matches[0].job for file in files]
 
     assert asyncio.run(makers()) == [job.id for job in jobs]

@@ -88,8 +88,17 @@ async def test_the_first_success_is_shown_with_only_its_partners(lab: Lab) -> No
     assert matches == [(second, 1, "ä"), (copier, 0, "copy"), (failed, 0, "early")]
     assert steps_of(answer) == [(first, "stored", [1]), (second, "stored", [1])]
     assert "empty" in (await lab.origin(b"", 409))["detail"]
-    for query in ("", "sha256=xyz", "jobs=1&sha256=" + sha256(b"result"), "jobs=1,", "jobs=1.x", "jobs=1&limit=0"):
-        await lab.bench.get(f"/v1/origin?{query}", 422)
+    for query in (
+        "",
+        "sha256=xyz",
+        "jobs=1&sha256=" + sha256(b"result"),
+        "jobs=1,",
+        "jobs=1.x",
+        "jobs=3-2",
+        "jobs=1-99",
+        "jobs=1&limit=0",
+    ):
+        await lab.bench.get(f"/v1/origin?{query}", 400)
 
 
 async def test_nothing_is_told_of_a_job_that_the_caller_may_not_read(lab: Lab) -> None:
@@ -111,14 +120,15 @@ async def test_steps_are_followed_through_the_archive_and_up_to_a_limit(lab: Lab
     archived = await lab.run({"b": b"b"}, name="old", after=(Dependency(gone, files="."),))
     other = await lab.run({"c": b"c"})
     last = await lab.run({"d": b"d"}, after=(Dependency(archived, files="."), Dependency(other)))
-    lab.bench.master.state.jobs[gone].finished_at = 1.0  # too old for the archive
     await lab.bench.master.archive.keep([archived])
-    lab.bench.master.apply(ForgetJobs((gone, archived), time.time()))
+    lab.bench.master.apply(ForgetJobs((archived,), time.time()))
+    del lab.bench.master.state.jobs[gone]  # as if the archive had dropped it
     answer = await lab.origin(b"d")
     assert steps_of(answer) == [(gone, "gone", None), (archived, "archived", None), (last, "stored", None)]
     assert (answer["steps"][1]["name"], answer["steps"][2]["waited_for"]) == ("old", [other])
     assert steps_of(await lab.bench.get(f"/v1/origin?jobs={archived}.0&limit=1"))[0] == (gone, "distant", None)
     await lab.bench.get(f"/v1/origin?jobs={gone}", 404)
+    assert len((await lab.bench.get(f"/v1/origin?jobs={gone}-{last}"))["steps"]) == 4
 
 
 async def test_no_job_is_not_the_answer_while_files_cannot_be_read(lab: Lab, tmp_path: Path) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from contextlib import suppress
 
@@ -15,7 +16,7 @@ from depalma.master.api.context import Api
 from depalma.master.api.permissions import check_job, not_a_reader_of_archived
 from depalma.master.api.problems import Problem
 from depalma.master.api.redaction import shown_to
-from depalma.master.api.request_parsing import query_integer
+from depalma.master.api.request_parsing import integer, query_integer
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.routes.archived_jobs import ForgottenJob
 from depalma.master.api.routes.jobs import find_job
@@ -36,7 +37,7 @@ _PATIENCE_S = 2.0
 
 
 async def origin(api: Api, request: web.Request) -> web.StreamResponse:
-    """Shows the steps behind `jobs`, which are jobs and tasks with commas between them, such as `41,42.7`.
+    """Shows the steps behind `jobs`, which are jobs, tasks and ranges, such as `38-41,42.7`.
 
     With the `sha256` of a file instead, it shows the tasks that have the file, and the steps behind the first. Repeat
     the request while there are no `matches`. `limit` is the number of steps that are followed.
@@ -57,9 +58,17 @@ async def origin(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def results_in(api: Api, text: str) -> dict[int, Tasks]:
-    """Returns the jobs and tasks of a text like `41,42.7`, if the caller may read them. Errors: Problem."""
+    """Returns the jobs and tasks of a text like `38-41,42.7`. Errors: Problem.
+
+    A job that is gone or that the caller may not read is refused, unless it is in a range.
+    """
     results: dict[int, Tasks] = {}
     for entry in text.split(","):
+        if ends := re.fullmatch("([0-9]+)-([0-9]+)", entry):
+            first = integer(ends[1], "jobs", least=1, most=api.state.next_job - 1)
+            most = min(api.state.next_job, first + MAX_GRAPH - len(results)) - 1
+            results |= dict.fromkeys(range(first, integer(ends[2], "jobs", least=first, most=most) + 1))
+            continue
         job_text, is_task, _ = entry.partition(".")
         job = await _readable_job(api, job_text)
         tasks = results.get(job.id, set())
