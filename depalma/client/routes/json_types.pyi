@@ -218,6 +218,7 @@ class ColumnsJson(TypedDict, total=False):
     names: list[str]
     in_rows: bool
     literal_braces: bool
+    mixed: list[int]
 
 class CurrentGpuUseJson(TypedDict, total=False):
     busy_percent: float | None
@@ -255,6 +256,7 @@ class DataSetViewJson(TypedDict, total=False):
     user: str
     readers: list[str]
     login: str
+    made_by: DependencyJson | None
     hosts: list[str]
 
 class DataVersionJson(TypedDict, total=False):
@@ -264,6 +266,7 @@ class DataVersionJson(TypedDict, total=False):
     user: str
     path: str
     hub: HubPinJson | None
+    made_by: DependencyJson | None
 
 class DependencyJson(TypedDict, total=False):
     job: int
@@ -275,6 +278,8 @@ class DependencyJson(TypedDict, total=False):
     task: int | None
     job_name: str
     gives_tasks: bool
+    by_name: bool
+    best: str | None
 
 class DirectoryChoiceJson(TypedDict, total=False):
     is_shared: bool
@@ -287,6 +292,7 @@ class EachFileJson(TypedDict, total=False):
     pattern: str
     data: DataVersionJson | None
     packed_from: str
+    local_paths: list[str]
 
 class EmptyJson(TypedDict, total=False): ...
 
@@ -347,6 +353,12 @@ class FileChangeJson(TypedDict, total=False):
     diff: str
     note: str
 
+class FileMatchJson(TypedDict, total=False):
+    job: int
+    task: int
+    path: str
+    finished_at: float
+
 class FunctionJobJson(TypedDict, total=False):
     id: int
     task_count: int
@@ -402,6 +414,13 @@ class GraphEdgeJson(TypedDict, total=False):
     source: int
     target: int
     when: str
+
+class GraphStepJson(TypedDict, total=False):
+    name: str
+    step: str
+    parameters: dict[str, str]
+    first_job: int
+    last_job: int
 
 class GraphTrialJson(TypedDict, total=False):
     jobs: list[ReuseForecastJson]
@@ -822,6 +841,10 @@ class JobSpecJson(TypedDict, total=False):
     each_file: EachFileJson | None
     reuse: bool
     reads: list[str]
+    graph: GraphStepJson | None
+    by: str
+    option_places: list[str]
+    no_reuse: bool
 
 class JobUsageJson(TypedDict, total=False):
     cpus: float
@@ -897,6 +920,7 @@ class JobViewJson(TypedDict, total=False):
     starts_at: float | None
     readers: list[str]
     awaits_tasks: bool
+    graph: GraphStepJson | None
     actions: list[str]
     asked: AskedJson | None
     advice: list[AdviceJson]
@@ -910,6 +934,8 @@ class JobViewJson(TypedDict, total=False):
     warnings: list[str]
     lifetimes: list[LifetimeJson]
     warned_tasks: list[WarnedTaskJson]
+    parent: str
+    children: list[int]
 
 class JobsCancelledJson(TypedDict, total=False):
     cancelled: list[int]
@@ -1114,6 +1140,40 @@ class OrderViewJson(TypedDict, total=False):
     users: list[ShareViewJson]
     quotas: list[QuotaViewJson]
 
+class OriginRunJson(TypedDict, total=False):
+    job: int
+    tasks: int
+    started_at: float | None
+    finished_at: float | None
+
+class OriginStepJson(TypedDict, total=False):
+    id: int
+    standing: str
+    takes: list[int]
+    waited_for: list[int]
+    name: str
+    user: str
+    state: str
+    graph: GraphStepJson | None
+    command: str
+    tasks: TaskCountsJson
+    indices: list[int] | None
+    item: str
+    argument: str
+    parameters: dict[str, str]
+    own_files: list[str]
+    runs: list[OriginRunJson]
+    data: list[DataVersionJson]
+    each_file: str
+    inputs: PayloadJson | None
+    input_names: list[str]
+    reads: list[str]
+    cwd: str
+    project: ProjectJson | None
+    image: ImageJson | None
+    code_index: int
+    variables: list[str]
+
 class OutageJson(TypedDict, total=False):
     task: str
     host: str
@@ -1303,6 +1363,12 @@ class ResultFileJson(TypedDict, total=False):
     name: str
     size_bytes: int
 
+class ResultOriginJson(TypedDict, total=False):
+    steps: list[OriginStepJson]
+    matches: list[FileMatchJson]
+    match_count: int
+    unsearched: int
+
 class RetriedJson(TypedDict, total=False):
     hosts: list[str]
 
@@ -1446,6 +1512,17 @@ class StoredItemJson(TypedDict, total=False):
     is_kept: bool
     shared_bytes: int
     shared_with: list[str]
+
+class StoredStepJson(TypedDict, total=False):
+    job: int
+    name: str
+    spec: dict[str, Any] | None
+    withheld: list[str]
+    obstacles: list[str]
+    doubts: list[str]
+
+class StoredStepsJson(TypedDict, total=False):
+    steps: list[StoredStepJson]
 
 class SubmitDirectoryJson(TypedDict, total=False):
     path: str

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, NotRequired, TypedDict, Unpack
@@ -15,12 +16,13 @@ from depalma.client.jobs.handles import JobHandle
 from depalma.client.results.job_results import JobResults
 from depalma.client.submission import map_jobs, specs, submitting
 from depalma.client.submission.graph_entries import JobEntry, with_keywords, with_variables
-from depalma.client.submission.job_fields import NamedDependency, several
+from depalma.client.submission.job_fields import NamedDependency
 from depalma.client.submission.job_inputs import split_inputs
 from depalma.client.submission.specs import JobOptions, PreparedJob
 from depalma.errors import DepalmaError
 from depalma.model import Dependency
-from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS
+from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS, GraphStep
+from depalma.model.submission.best_tasks import split_best
 from depalma.model.submission.reuse import ReuseForecast
 from depalma.model.text.id_lists import parse_ids
 from depalma.model.text.names import normalised
@@ -56,18 +58,15 @@ class JobGraph:
         *,
         cwd: str = "",
         array: int | str | None = None,
-        arguments: Iterable[specs.CommandArgument | Sequence[specs.CommandArgument]] | None = None,
+        arguments: map_jobs.Arguments | None = None,
+        csv: str | os.PathLike[str] | None = None,
         literal_braces: bool = False,
         **options: Unpack[JobOptions],
     ) -> str:
-        """Adds a command job, see `Client.command`; returns its name.
-
-        With `arguments`, the command has the replacement strings of `depalmactl map`, such as `{/.}`. An argument that
-        is a list fills `{1}`, `{2}` and so on. With `literal_braces`, only `{}` is replaced.
-        """
+        """Adds a command job, see `Client.command`; returns its name."""
         dependencies, options_left = _split(name, dict(options))
         options_left |= {"cwd": cwd, "array": array, "arguments": arguments, "literal_braces": literal_braces}
-        prepared = map_jobs.command_job(argv, options_left)
+        prepared = map_jobs.command_job(argv, options_left | {"csv": csv})
         return self._add(name, prepared, dependencies)
 
     def map(
@@ -187,9 +186,6 @@ def specs_of(document: object, defaults: Mapping[str, Any] | None = None) -> dic
         dependencies, options = _split(name, values)
         options = _with_defaults(options, defaults or {})
         try:
-            if options.get("arguments") is not None:  # YAML would have turned 1.10 into 1.1, and 010 into 8
-                for row in map_jobs.rows_of(options["arguments"]):
-                    several("arguments", row, str)
             prepared = map_jobs.command_job(command, options, is_line=is_line)
             # The dependencies were checked when they were read, and may still have names in place of ids.
             msgspec.convert(msgspec.to_builtins(prepared.spec) | {"after": ()}, type=type(prepared.spec))
@@ -260,7 +256,7 @@ def _split(name: str, options: dict[str, Any]) -> tuple[list[_Named], dict[str, 
     except ValueError as error:
         raise GraphError(f"{name}: {error}") from error
     for source in sources:
-        if re.fullmatch(r"[0-9]+(\.[0-9]+)?", source.job):
+        if re.fullmatch(r"[0-9]+(\.[0-9]+)?", split_best(source.job)[0]):
             options["inputs"].append(f"job:{source.job}={source.directory}")
         else:
             dependencies.append(_Named(normalised(source.job), files=source.directory))
@@ -268,7 +264,7 @@ def _split(name: str, options: dict[str, Any]) -> tuple[list[_Named], dict[str, 
     return dependencies, options
 
 
-def resolved(prepared_jobs: Mapping[str, tuple[PreparedJob, list[_Named]]]) -> dict[str, PreparedJob]:
+def resolved(prepared_jobs: Mapping[str, tuple[PreparedJob, list[_Named]]], graph: str = "") -> dict[str, PreparedJob]:
     """Returns the jobs with the names in their dependencies replaced by positions in the graph, which are -1, -2 and so
     on.
 
@@ -281,14 +277,13 @@ def resolved(prepared_jobs: Mapping[str, tuple[PreparedJob, list[_Named]]]) -> d
     for name, (prepared, dependencies) in prepared_jobs.items():
         after = []
         for other in dependencies:
-            job, task = _job_and_task(other.job, positions) if other.files else (other.job, None)
+            job, task, best = _job_and_task(other.job, positions) if other.files else (other.job, None, None)
             if job not in positions:
                 where = f"{name}: {'inputs' if other.files else 'after'}"
                 raise GraphError(f"{where}: there is no {other.job!r} in the graph; allowed: {', '.join(positions)}")
-            after.append(Dependency(positions[job], other.when, other.each, other.files, task=task))
-        spec = msgspec.structs.replace(
-            prepared.spec, after=(*(_in_graph(name, one, positions) for one in prepared.spec.after), *after)
-        )
+            after.append(Dependency(positions[job], other.when, other.each, other.files, task=task, best=best))
+        after[:0] = (_in_graph(name, one, positions) for one in prepared.spec.after)
+        spec = msgspec.structs.replace(prepared.spec, after=tuple(after), graph=GraphStep(name=graph, step=name))
         jobs[name] = msgspec.structs.replace(prepared, spec=spec)
     return jobs
 
@@ -304,16 +299,19 @@ def _in_graph(step: str, one: Dependency, positions: Mapping[str, int]) -> Depen
             )
         return Dependency(positions[normalised(one.name)], gives_tasks=True)
     if isinstance(one, NamedDependency) and one.checkpoint:
-        name, task = _job_and_task(normalised(one.name), positions)
+        name, task, best = _job_and_task(normalised(one.name), positions)
         if name in positions:
-            return Dependency(positions[name], one.when, checkpoint=True, checkpoint_task=task)
+            return Dependency(positions[name], one.when, checkpoint=True, checkpoint_task=task, best=best)
     return one
 
 
-def _job_and_task(text: str, names: Mapping[str, int]) -> tuple[str, int | None]:
-    """Splits `NAME` or `NAME.TASK` into job and task.
+def _job_and_task(text: str, names: Mapping[str, int]) -> tuple[str, int | None, str | None]:
+    """Splits `NAME`, `NAME.TASK` or `NAME.best:ORDER` into job, task and order.
 
     A job that is named `lr0.1` takes precedence over task 1 of `lr0`.
     """
-    match = re.fullmatch(r"(.+)\.([0-9]{1,9})", text)
-    return (text, None) if match is None or text in names else (match[1], int(match[2]))
+    if text in names:
+        return text, None, None
+    name, best = split_best(text)
+    match = re.fullmatch(r"(.+)\.([0-9]{1,9})", text) if best is None else None
+    return (name, None, best) if match is None else (match[1], int(match[2]), None)

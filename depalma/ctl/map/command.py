@@ -81,7 +81,7 @@ _OPTION_GROUPS = {
         "--print", "--keep-order", "--tag-lines", "--tagstring", "--ungroup", "--line-buffer", "--eta", "--joblog",
         "--resume", "--resume-failed", "--halt",
     ),
-    **{title: [flag for flag in flags if flag not in ("--each-file", "--by")] for title, flags in OPTION_GROUPS.items()},
+    **{title: [one for one in flags if one not in ("--each-file", "--by")] for title, flags in OPTION_GROUPS.items()},
 }  # fmt: skip
 _SHELL_OPERATOR = re.compile(r"\|\|?|&&|2?>>?|<|2>&1|>.*\{.*\}.*|\S*\};")
 
@@ -201,6 +201,7 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
     session = ctx.find_object(CliSession)
     assert session is not None
     options["prints"] = any(options[name] for name in _PRINTING)
+    options["reuse"] |= options["no_reuse"]
     follows = bool(options["prints"] or options["log"] or options["halt"])
     waits = session.passes_job_code = options["wait"] or options["eta"] or follows
     _check_options(session, options, follows=follows)

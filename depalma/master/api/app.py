@@ -81,6 +81,7 @@ from depalma.master.api.routes import (
     slurm,
     snapshot,
     storage,
+    stored_steps,
     task_calls,
     task_cancellation,
     task_contents,
@@ -98,6 +99,7 @@ from depalma.master.api.views import (
     history,
     job,
     job_search,
+    origin,
     output,
     progress,
     ranking,
@@ -125,6 +127,8 @@ API_ROUTES: tuple[Route, ...] = (
     *running_tasks.ROUTES,
     *progress.ROUTES,
     *ranking.ROUTES,
+    *origin.ROUTES,
+    *stored_steps.ROUTES,
     *similar_jobs.ROUTES,
     *leftover_files.ROUTES,
     *mail.ROUTES,
@@ -323,6 +327,8 @@ async def _serve(api: Api, route: Route, request: web.Request, handler: Handler)
             api.access.confirm(api.caller, SERVED.get().token)
     elif route.mode is Mode.WRITE:
         await api.state_at_rest()
+    if "task" in request.match_info:
+        request.match_info["task"] = await tasks.with_best_found(api, request.match_info["task"])
     api.access.check_subject(route.permission, request)
     return await handler(request)
 

@@ -70,8 +70,6 @@ class Followers:
                 raise Problem("job_removed", f"after_each: the items of job {source.id} were removed")
         after = tuple(replace(one, by_name=one.each and one.job in named) for one in spec.after)
         if not (named and lacks_source):
-            if lacks_source and spec.by:
-                raise ValueError("by: none of the jobs that this one follows has items with names")
             return replace(spec, after=after)
         after = tuple(replace(one, gives_tasks=one.by_name and one.job == named[0]) for one in after)
         return as_follower(replace(spec, after=after), self._spec_of(named[0]))
@@ -88,8 +86,8 @@ class Followers:
     def _label_of(self, job: int) -> str:
         return (self._specs[job].name or f"jobs.{-1 - job}") if job < 0 else f"job {job}"
 
-    def _refusal(self, job: int, error: Exception) -> Problem:
-        return Problem("bad_field", f"{self._label_of(job) if self._is_graph else 'after_each'}: {error}")
+    def _refusal(self, job: int, why: Exception) -> Problem:
+        return Problem("bad_field", f"{self._label_of(job)}: {why}" if self._is_graph else str(why))
 
 
 def _has_items(spec: JobSpec) -> bool:

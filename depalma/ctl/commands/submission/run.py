@@ -20,6 +20,7 @@ from depalma.ctl.commands.sessions.forward import forwarded_ports
 from depalma.ctl.follow_output import follow_task
 from depalma.ctl.interactive import attend_terminal, run_interactive, submit_detached, wants_terminal, with_terminal
 from depalma.ctl.interruptions import attending
+from depalma.ctl.render.computed_anew import findings
 from depalma.ctl.render.failed_tasks import failure_report
 from depalma.ctl.render.job_ending import cause, ending, exit_code
 from depalma.ctl.render.text_format import clean
@@ -248,6 +249,8 @@ def attend(session: CliSession, job: int, task: int = 0, *, explains_members: bo
             session.narrate(f"job {job} {view['state']}: {why}")
     elif view["tasks"]["reused"]:
         session.narrate(ending(view, with_reason=False))
+    for line in findings(session, view):
+        session.narrate(line)
     if gaps:
         incomplete = failures.Failure(clean("; ".join(gaps)), code=INCOMPLETE)
         if view["state"] == "succeeded":

@@ -33,6 +33,7 @@ from depalma.model.jobs import LATEST_AT, MAX_ALTERNATIVES, MAX_SURVIVE_S, OPTIO
 from depalma.model.machines import gpus as cards
 from depalma.model.machines.gpu_fractions import parts_of
 from depalma.model.output.progress import AXES
+from depalma.model.output.reported_values import LOWEST
 from depalma.model.software.images import IMAGE_COMMAND, image_problem
 from depalma.model.submission.arrays import MAX_HOSTS, MAX_LISTED_INDICES
 from depalma.model.submission.reuse import reuse_problem
@@ -201,8 +202,12 @@ def _each_file_problem(spec: JobSpec) -> LogCommandRejected | None:
     given = own.pattern or ", ".join(own.paths)
     if spec.kind != "command" or spec.open or spec.gang or (own.paths and spec.cwd):
         return bad_field("each_file", given, "only for a command in a scratch directory, without open, gang or hosts")
-    data = own.data or DataVersion("")
-    if len(own.paths) > MAX_GLOBS or _too_long([own.pattern, own.packed_from, data.name, data.user, *own.paths]):
+    data, texts = own.data or DataVersion(""), (*own.paths, *own.local_paths)
+    if (
+        len(texts) > 2 * MAX_GLOBS
+        or len(own.paths) > MAX_GLOBS
+        or _too_long([own.pattern, own.packed_from, data.name, data.user, *texts])
+    ):
         return bad_field("each_file", given, f"at most {MAX_GLOBS} paths and {_MAX_TEXT_BYTES} characters, no NUL")
     if own.tree is not None and (wrong := bad_digest("each_file.tree.digest", own.tree.digest)):
         return wrong
@@ -366,6 +371,11 @@ def _texts_problem(spec: JobSpec) -> LogCommandRejected | None:
     for field, name in (("group", spec.group), ("on_host", spec.on_host)):
         if name and (wrong := name_problem(field, name)):
             return wrong
+    if (graph := spec.graph) is not None:
+        if wrong := text_problem("graph.name", graph.name) or text_problem("graph.step", graph.step):
+            return wrong
+        if _too_long([*graph.parameters.keys(), *graph.parameters.values()]):
+            return bad_field("graph.parameters", sorted(graph.parameters), f"{_MAX_TEXT_BYTES} characters, no NUL")
     if spec.tags and (wrong := tags_problem(spec.tags)):
         return wrong
     if spec.python and not _PYTHON.fullmatch(spec.python):
@@ -374,6 +384,8 @@ def _texts_problem(spec: JobSpec) -> LogCommandRejected | None:
         return bad_field("argv", list(spec.argv), f"at most {_MAX_TEXT_BYTES} characters together, no NUL")
     if _too_long([spec.line]):
         return bad_field("line", spec.line, f"at most {_MAX_TEXT_BYTES} characters, no NUL")
+    if _too_long([spec.by]):
+        return bad_field("by", spec.by, f"at most {_MAX_TEXT_BYTES} characters, no NUL")
     for key in spec.env:
         if not key or "=" in key:
             return bad_field("env", key and key.partition("=")[0] + "=...", "names that are not empty and have no '='")
@@ -428,7 +440,7 @@ def _files_problem(spec: JobSpec) -> LogCommandRejected | None:
     if len(spec.outputs) > MAX_GLOBS or any(not glob or len(glob) > 1000 for glob in spec.outputs):
         return bad_field("outputs", list(spec.outputs), f"at most {MAX_GLOBS} globs of 1 to 1000 characters")
     for glob in spec.outputs:
-        if glob.startswith("/") or "\0" in glob or any(part in ("", ".", "..") for part in glob.split("/")):
+        if glob.startswith("/") or "\0" in glob or {"", ".", ".."} & {*glob.replace("//}", "}").split("/")}:
             return bad_field("outputs", glob, "paths below the scratch directory, with no '..', '.' or empty part")
     if spec.inputs is not None and not spec.inputs.digest:
         return bad_field("inputs", "no digest", "the digest of an archive that is a blob")
@@ -601,6 +613,13 @@ def _dependency_problem(one: Dependency) -> LogCommandRejected | None:
     return range_problem("after.task", one.task, 0, 1 << 50)
 
 
+def _is_best_input(one: Dependency) -> bool:
+    """Returns whether a dependency takes files or a checkpoint, and its `best` could be the name of a value."""
+    name = (one.best or "").removeprefix("-")
+    takes_one = bool(one.files or one.checkpoint) and not (one.each or one.gives_tasks)
+    return takes_one and is_plain(name) and len(name) <= len(LOWEST) + MAX_NAME_BYTES
+
+
 def _after_problem(spec: JobSpec) -> LogCommandRejected | None:
     """Refuses dependencies that are invalid in any state. Whether the named jobs exist is checked elsewhere."""
     after = spec.after
@@ -608,7 +627,12 @@ def _after_problem(spec: JobSpec) -> LogCommandRejected | None:
         return None
     if len(after) > MAX_AFTER:
         return bad_field("after", f"{len(after)} dependencies", f"at most {MAX_AFTER}")
-    if len({(one.job, one.each, one.task) for one in after}) < len(after):
+    awaited, whole = [one for one in after if one.best is None], {one.job for one in after if one.is_on_whole_job}
+    for one in after:
+        if one.best is not None and not (_is_best_input(one) and one.job in whole):
+            allowed = "a name such as -accuracy, for files or a checkpoint, beside a dependency on the whole job"
+            return bad_field("after.best", one.best, allowed)
+    if len({(one.job, one.each, one.task) for one in awaited}) < len(awaited):
         return bad_field("after", [one.job for one in after], "each job once, and its tasks of equal index once")
     if wrong := next((one.when for one in after if one.when not in ("ok", "fail", "any")), None):
         return bad_field("after.when", wrong, "ok, fail, any")

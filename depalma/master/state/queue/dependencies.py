@@ -18,6 +18,7 @@ from depalma.master.state.completions import OWN_INDEX
 from depalma.master.state.handlers.validation import bad_field
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.awaited_ends import ABSENT, advice_on_parts, end_of
+from depalma.master.state.queue.best_tasks import choose_or_end
 from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, inherit
 from depalma.master.state.queue.sources import add_sources, awaited_results, check_sources, follow_results
 from depalma.master.state.queue.waiters import Dependents
@@ -102,7 +103,7 @@ def watch(state: ClusterState, job: Job, at: float) -> Steps[None]:
 
 def seeks_partners(jobs: Mapping[int, Job], job: Job) -> bool:
     """Returns whether a job waits for the leader to compare names, all of which are known by now."""
-    if job.pairs is not None or not job.blocked:
+    if job.pairs is not None or not job.blocked or job.held or job.suspension:
         return False
     if lacks_tasks(job.spec) and job.spec.each_file and job.spec.each_file.pattern:
         return False
@@ -327,6 +328,8 @@ def _apply_end(state: ClusterState, job: Job, one: Dependency, source: Job, at: 
             reason += advice_on_parts(source)
         yield from state.cancel_in_steps(job, at, reason=reason, need=UnmetNeed("job", source.id))
         return
+    elif one.is_on_whole_job and not (yield from choose_or_end(state, job, source, at)):
+        return
     elif one.checkpoint:
         try:
             inherit(job, one, source, marks_origin=not state.replays_before(7))  # Old rule: versions have no origin.
@@ -345,6 +348,8 @@ def _bit(job: Job, one: Dependency) -> int:
 
 def waiting_for(job: Job) -> str:
     """Returns in one line what a job that waits for others waits for; empty if for nothing."""
+    if not job.unmet and job.pairs is None:
+        return "waits until its tasks are paired with those of the jobs that it follows"
     if not job.unmet:
         return (
             "waits until its files are found, for which a host may have to gather them"

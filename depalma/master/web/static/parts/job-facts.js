@@ -75,12 +75,12 @@ export function Vitals({ job }) {
   return html`<div class="card vitals">${progressVital(job)}${timeVital(job)}${job.uses && usageVitals(job)}</div>`;
 }
 
-/** Links to jobs `{job, task, when, each, files}`. */
+/** Links to jobs `{job, task, when, each, files, best}`. */
 function jobLinks(links) {
-  const link = ({ job, task, when, each, files }) => html`
+  const link = ({ job, task, when, each, files, best }) => html`
     <span>
       <a href=${href(task == null ? `/jobs/${job}` : `/tasks/${job}.${task}`)}>${task == null ? `Job ${job}` : `Task ${job}.${task}`}</a>
-      ${when && ` ${CONDITIONS[when]}`}${each && ", task by task"}${files && ", for its files"}
+      ${when && ` ${CONDITIONS[when]}`}${each && ", task by task"}${best && `, the best by ${best}`}${files && ", for its files"}
     </span>
   `;
   const more = links.length > MAX_LINKS && `and ${number(links.length - MAX_LINKS)} more`;
@@ -115,6 +115,8 @@ export function Details({ job }) {
     "Exit code": FINAL.includes(job.state) && job.exit_code?.toString(),
     Needs: jobLinks(job.after ?? []),
     "Needed by": jobLinks((job.dependents ?? []).map((id) => ({ job: id }))),
+    Parent: job.parent && html`<a href=${href(`/tasks/${job.parent}`)}>Task ${job.parent}</a>`,
+    "Nested jobs": jobLinks((job.children ?? []).map((id) => ({ job: id }))),
     [job.tasks.total === 1 ? "Checkpoint" : "First task's checkpoint"]: checkpointFact(job),
     Data: hostedFact(job.kept_on_hosts ?? []),
     Tags: tags(job.tags),
@@ -133,7 +135,7 @@ function alternativeText({ cpus = 1, memory_bytes: memory, gpus, gpu_memory_byte
   return words.filter(Boolean).join(", ");
 }
 
-function projectFacts({ name, git_commit: commit, git_dirty: dirty, source, environment, ...project }) {
+export function projectFacts({ name, git_commit: commit, git_dirty: dirty, source, environment, ...project }) {
   const short = (digest) => code(digest?.slice(0, 12));
   const python = project.python && `Python ${project.python}, `;
   const packages = count(project.package_count ?? 0, "package");
@@ -198,6 +200,6 @@ export function Asked({ job }) {
   return job.asked && html`<${Card} title=${title}><${Facts} facts=${{ ...askedFacts(job), Code: codeFact(job) }} /><//>`;
 }
 
-function dataText({ name, version, path: place, hub }) {
+export function dataText({ name, version, path: place, hub }) {
   return `${name}, ${hub ? `commit ${hub.commit.slice(0, 12)}` : `version ${version}`}${place ? ` at ${place}` : ""}`;
 }
