@@ -40,9 +40,12 @@ def reserve_of(directory: Path) -> int:
 
 def blob_path(directory: Path, digest: str) -> Path:
     """Returns where a store in this directory has a blob."""
-    if is_chunked(digest):
-        return directory / _CHUNKED / digest
-    return directory / digest[:2] / digest[2:]
+    return Path(blob_file(directory, digest))
+
+
+def blob_file(directory: Path, digest: str) -> str:
+    """Returns `blob_path` as a text, which is several times as fast."""
+    return f"{directory}/{_CHUNKED}/{digest}" if is_chunked(digest) else f"{directory}/{digest[:2]}/{digest[2:]}"
 
 
 def _close_opened(opening: Future[BufferedReader]) -> None:
