@@ -10,6 +10,7 @@ import asyncio
 import hashlib
 import io
 import logging
+import os
 import time
 import zlib
 from collections.abc import AsyncIterator, Iterable, Mapping
@@ -26,7 +27,8 @@ from depalma.common.blob_files.errors import BadBlob, UnknownBlob
 from depalma.common.event_loop import Slices
 from depalma.common.files import archive, task_files
 from depalma.errors import ArchiveError
-from depalma.master.blobs.service import BlobService
+from depalma.master.blobs.service import BlobService, is_digest
+from depalma.master.blobs.store import blob_file
 from depalma.model.data.manifests import Bytes, is_chunked
 
 log = logging.getLogger(__name__)
@@ -35,7 +37,7 @@ log = logging.getLogger(__name__)
 MAX_BYTES = 128 * 1024**2
 _ENTRY_BYTES, _SEARCHES, _FULL_FOR_S = 150, 8, 3600.0
 #: Archives up to this size are listed many at a time, and in memory if they unpack to at most the second.
-_SMALL_BYTES, _SMALL_TAR_BYTES, _AT_ONCE = 256 * 1024, 4 * 1024**2, 256
+_SMALL_BYTES, _SMALL_TAR_BYTES, _AT_ONCE = 256 * 1024, 4 * 1024**2, 500
 #: A file that is so much larger than its archive consists of holes, and hashing them could take years.
 _MOST_HOLES_BYTES = 16 * 1024**3
 _READ_S = 60.0
@@ -91,8 +93,10 @@ class FileSearch:
         self, blobs: BlobService, sizes: dict[str, int], mark: bytes, answers: dict[str, bytes | None]
     ) -> None:
         """Lists archives, and keeps the listings as far as there is room."""
-        paths = {digest: blobs.path(digest) for digest, size_bytes in sizes.items() if size_bytes <= _SMALL_BYTES}
-        listings: dict[str, bytes | None] = {**await asyncio.to_thread(_listings_of_small, paths)}
+        small = [digest for digest, size_bytes in sizes.items() if size_bytes <= _SMALL_BYTES and is_digest(digest)]
+        listings: dict[str, bytes | None] = {
+            **await asyncio.to_thread(_listings_of_small, blobs.store.directory, small)
+        }
         others = [digest for digest in sizes if digest not in listings]
         for some in batched(others, 8, strict=False):
             read = await asyncio.gather(*(_listing_of_blob(blobs, digest, sizes[digest]) for digest in some))
@@ -118,12 +122,16 @@ def _entry_in(listing: bytes, mark: bytes) -> bytes:
     return b"" if start < 0 else listing[start : end if (end := listing.find(0, start + 1)) > 0 else None]
 
 
-def _listings_of_small(paths: Mapping[str, Path]) -> dict[str, bytes]:
+def _listings_of_small(store: Path, digests: Iterable[str]) -> dict[str, bytes]:
     """Lists those of these archives that this master has, and that are sound."""
     listings = {}
-    for digest, path in paths.items():
-        with suppress(*_UNREADABLE), open(path, "rb", buffering=0) as file:
-            packed = file.readall()
+    for digest in digests:
+        with suppress(*_UNREADABLE):
+            file = os.open(blob_file(store, digest), os.O_RDONLY)  # `open` would need twice as many system calls.
+            try:
+                packed = os.read(file, _SMALL_BYTES)
+            finally:
+                os.close(file)
             listings[digest] = listing_of_plain(packed) or listing_of(packed)
     return listings
 
