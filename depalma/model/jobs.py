@@ -68,6 +68,14 @@ class Dependency(Struct, frozen=True, omit_defaults=True, gc=False, forbid_unkno
     #: the waiting job gets a task for each of that job's files that match, or with `each` for each of its tasks
     gives_tasks: bool = False
     by_name: bool = False  #: set by the leader: partners are found by their names, and not by equal index
+    #: The files or the checkpoint are those of the task that is first in this order, such as `loss` or `-accuracy`;
+    #: empty = that of the job's `prune`. It needs a dependency on the whole job beside it, which fills in `task`.
+    best: str | None = None
+
+    @property
+    def is_on_whole_job(self) -> bool:
+        """Whether the end of the other job is waited for, and not that of its tasks."""
+        return not self.each and self.task is None and self.best is None
 
     @property
     def source(self) -> str:
@@ -299,7 +307,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     #: an archive (task_files.py), unpacked into the scratch directory before the start
     inputs: Annotated[Payload | None, Option("--input PATH[=NAME]", "texts", "files", nested=False,
         help="A file or directory to put into the scratch directory first. job:42 waits for that job, and brings its "
-        "files; job:42.7 does so for one task.", seen_by="owner", compared="by_contents", braces="own")] = None
+        "files; job:42.7 does so for one task, and job:42.best:loss for that with the lowest loss.",
+        seen_by="owner", compared="by_contents", braces="own")] = None
     outputs: Annotated[tuple[str, ...], Option("--output GLOB", "texts", "files", label="Result files",
         form="Such as *.png", nested=False,
         help="Keep these files when a task ends. Get them with `result --output`. In a map, {} names a task's own.",
@@ -510,8 +519,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
         "with a minus, as in -accuracy, the highest.", seen_by="readers", compared="never")] = ""
     each_file: Annotated[EachFile | None, Option("--each-file SOURCE/GLOB", "text", "files", label="For each of",
         not_in=_ATTENDED, scheduled=False, nested=False, help="Run a task for each file that matches in the results "
-        "of a job or in a data set: job:42/shards/*.txt, data:corpus/**/*.txt. It gets only that file, at {}.",
-        seen_by="readers", compared="by_contents", braces="filled")] = None
+        "of a job, in a data set, or with `map` here: job:42/shards/*.txt, data:corpus/**/*.txt, 'raw/*.fq'. "
+        "It gets only that file, at {}.", seen_by="readers", compared="by_contents", braces="filled")] = None
     reuse: Annotated[bool, Option("--reuse", "switch", "files", label="Reuses results", not_in=("notebook",),
         nested=False, help="Do not run a task whose command, code and inputs equal those of an earlier one with "
         "this option: take its result. Tasks can then read only what they are given.", seen_by="everybody")] = False
@@ -612,6 +621,7 @@ def merged_dependencies(after: list[Dependency]) -> tuple[Dependency, ...]:
 
     An input implies that its job has to succeed, unless the user has stated another condition for that job.
     """
+    best, after = [one for one in after if one.best is not None], [one for one in after if one.best is None]
     givers = {(one.job, one.each, one.task): one for one in after if one.gives_tasks}
     after = [replace(one, gives_tasks=False) for one in after if one != Dependency(one.job, gives_tasks=True)]
     stated = {(one.job, one.each): one for one in after if not (one.files or one.checkpoint) and one.task is None}
@@ -619,7 +629,16 @@ def merged_dependencies(after: list[Dependency]) -> tuple[Dependency, ...]:
     absorbed = {stated.get((one.job, one.each)) for one in after if one.files and one.task is None}
     merged = _with_checkpoint_joined([one for one in after if one not in absorbed])
     marked = [replace(one, gives_tasks=bool(givers.pop((one.job, one.each, one.task), None))) for one in merged]
-    return (*marked, *givers.values())
+    return _with_best([*marked, *givers.values()], best)
+
+
+def _with_best(after: list[Dependency], best: list[Dependency]) -> tuple[Dependency, ...]:
+    """Appends the dependencies on best tasks. Each needs one on its whole job, whose condition it takes."""
+    whole = {one.job: one for one in after if one.is_on_whole_job}
+    for one in sorted(best, key=lambda one: one.when != "ok"):
+        if one.job not in whole:
+            after.append(whole.setdefault(one.job, Dependency(one.job, one.when)))
+    return (*after, *dict.fromkeys(replace(one, when="ok" if whole[one.job].when == "ok" else "any") for one in best))
 
 
 def _on_stated_condition(taken: Dependency, stated: dict[tuple[int, bool], Dependency]) -> Dependency:

@@ -90,7 +90,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     Alternative: _seen_by(everybody="cpus memory_bytes gpus resources gpu_memory_bytes gpu_model"),
     Dependency: _seen_by(
         everybody="job when each checkpoint checkpoint_task task gives_tasks by_name",
-        readers="files",
+        readers="files best",
         nobody="job_name",
     ),
     GraphStep: _seen_by(everybody="name step first_job last_job", readers="parameters"),
@@ -128,7 +128,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     JobView: _seen_by(
         everybody="id name user kind state priority tags group submitted_at started_at finished_at code_index tasks "
         "exit_code reason open archived removed submitted_by never_starts progress paused_s paused_since asked uses "
-        "time_left_s verdict after dependents kept_on_hosts lifetimes waits_for_storage "
+        "time_left_s verdict after dependents parent children kept_on_hosts lifetimes waits_for_storage "
         "is_cancelled starts_at readers awaits_tasks graph actions",
         readers="command command_line failure cause advice checkpoint warnings warned_tasks",
     ),

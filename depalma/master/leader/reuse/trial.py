@@ -19,6 +19,7 @@ from depalma.master.state.handlers.graphs import with_ids
 from depalma.master.state.handlers.reuse import apply_comparison
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.awaited_ends import end_of
+from depalma.master.state.queue.best_tasks import NoBest, choose
 from depalma.master.state.queue.dependencies import is_met_by, seeks_partners
 from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, inherit
 from depalma.master.state.steps import Steps
@@ -71,8 +72,10 @@ async def _meet_dependencies(blobs: BlobService, jobs: Mapping[int, Job], job: J
     job.wake()
     job.wait_for(job.spec.after)
     for one in job.spec.after:
-        if not one.each and is_met_by(one, end_of(jobs[one.job], one.task)):
-            with suppress(NoCheckpoint):
+        if one in job.unmet and not one.each and is_met_by(one, end_of(jobs[one.job], one.task)):
+            with suppress(NoCheckpoint, NoBest):
+                if one.is_on_whole_job:
+                    await in_slices(choose(job, jobs[one.job]))
                 if one.checkpoint:
                     inherit(job, one, jobs[one.job], marks_origin=True)
                 job.met(one)

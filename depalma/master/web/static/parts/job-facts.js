@@ -75,12 +75,12 @@ export function Vitals({ job }) {
   return html`<div class="card vitals">${progressVital(job)}${timeVital(job)}${job.uses && usageVitals(job)}</div>`;
 }
 
-/** Links to jobs `{job, task, when, each, files}`. */
+/** Links to jobs `{job, task, when, each, files, best}`. */
 function jobLinks(links) {
-  const link = ({ job, task, when, each, files }) => html`
+  const link = ({ job, task, when, each, files, best }) => html`
     <span>
       <a href=${href(task == null ? `/jobs/${job}` : `/tasks/${job}.${task}`)}>${task == null ? `Job ${job}` : `Task ${job}.${task}`}</a>
-      ${when && ` ${CONDITIONS[when]}`}${each && ", task by task"}${files && ", for its files"}
+      ${when && ` ${CONDITIONS[when]}`}${each && ", task by task"}${best && `, the best by ${best}`}${files && ", for its files"}
     </span>
   `;
   const more = links.length > MAX_LINKS && `and ${number(links.length - MAX_LINKS)} more`;
@@ -115,6 +115,8 @@ export function Details({ job }) {
     "Exit code": FINAL.includes(job.state) && job.exit_code?.toString(),
     Needs: jobLinks(job.after ?? []),
     "Needed by": jobLinks((job.dependents ?? []).map((id) => ({ job: id }))),
+    Parent: job.parent && html`<a href=${href(`/tasks/${job.parent}`)}>Task ${job.parent}</a>`,
+    "Nested jobs": jobLinks((job.children ?? []).map((id) => ({ job: id }))),
     [job.tasks.total === 1 ? "Checkpoint" : "First task's checkpoint"]: checkpointFact(job),
     Data: hostedFact(job.kept_on_hosts ?? []),
     Tags: tags(job.tags),
