@@ -76,7 +76,7 @@ def result(
     """Fetch the files of a job, or print what its function returned.
 
     --output saves the files that the job was asked to keep, or else the checkpoint and the files that its tasks left:
-    those of one task in DIR, those of an array in DIR/INDEX, and those of a task for each file in DIR/FILE. A running
+    those of one task in DIR, those of an array in DIR/INDEX, and those of a map in DIR/NAME, by its items. A running
     task gives its files as they are now. Only --force replaces files. If the job has ended and some of its tasks have
     not succeeded, the files are saved, and the exit code is 1.
 
