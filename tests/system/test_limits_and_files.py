@@ -40,8 +40,8 @@ def test_outputs_of_several_tasks_have_a_directory_each(ctl: Ctl, tmp_path: Path
     ctl("map", "-q", "--wait", "--output", "out", "--", "sh", "-c", 'echo "$1" >out', "sh", "{}", ":::", "x", "y")
     rows = json.loads(ctl("result", "last", "--output", "got", "-o", "json").stdout)
 
-    assert [row["folder"] for row in rows] == ["got/0", "got/1"]
-    assert [(tmp_path / "got" / str(index) / "out").read_text() for index in (0, 1)] == ["x\n", "y\n"]
+    assert [row["folder"] for row in rows] == ["got/x", "got/y"]
+    assert [(tmp_path / "got" / name / "out").read_text() for name in "xy"] == ["x\n", "y\n"]
 
 
 @pytest.mark.parametrize(

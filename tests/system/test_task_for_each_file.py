@@ -69,7 +69,7 @@ def test_a_step_with_arguments_sends_each_its_file_and_the_next_follows(ctl: Ctl
     graph = """
     jobs:
       fit: {command: '(echo {1}; cat {2}) > out', arguments: [[1, in/a], [2, in/b]], input: '{2}', output: out}
-      print: {command: 'cat {1}/{2}/out', after-each: fit, input: 'job:fit'}
+      print: {command: 'cat {}/out', after-each: fit, input: 'job:fit'}
     """
     write(tmp_path, {"in/a": "a", "in/b": "b", "graph.yaml": graph})
 
@@ -79,7 +79,7 @@ def test_a_step_with_arguments_sends_each_its_file_and_the_next_follows(ctl: Ctl
 
 
 @pytest.mark.long
-def test_a_column_names_the_file_and_all_values_name_the_results(ctl: Ctl, tmp_path: Path) -> None:
+def test_a_column_names_the_file_and_the_values_name_the_results(ctl: Ctl, tmp_path: Path) -> None:
     write(tmp_path, {"in/a": "a", "in/b": "b"})
     files = [str(tmp_path / "in" / name) for name in "ab"]
 
@@ -88,7 +88,7 @@ def test_a_column_names_the_file_and_all_values_name_the_results(ctl: Ctl, tmp_p
     ctl("data", "add", "by-name", "job:last")
     ctl("data", "get", "by-name", "got")
 
-    assert files_in(tmp_path / "got") == {f"{n}{file}/out": f"{n}\n{file[-1]}" for n in "12" for file in files}
+    assert files_in(tmp_path / "got") == {f"{n}_{file}/out": f"{n}\n{file[-1]}" for n in "12" for file in files}
 
 
 @pytest.mark.long
@@ -96,14 +96,14 @@ def test_a_column_names_the_file_and_all_values_name_the_results(ctl: Ctl, tmp_p
     ("words", "message"),
     [
         (["--input", "{}", "cat", ":::", "a", "missing"], "missing: no such file"),
-        (["--input", "{}", "cat", ":::", "../x"], "below the directory where it starts"),
-        (["--input", "{}", "cat", ":::", "a", "./a"], "'a' is given twice"),
-        (["--input", "{}", "cat", ":::", "d", "d/a"], "'d/a' lies within 'd'"),
+        (["--input", "../{}", "cat", ":::", "x"], "below the directory where it starts"),
+        (["--input", "{}", "cat", ":::", "a", "./a"], "two items have the name 'a'"),
+        (["--input", "{}", "cat", ":::", "d", "d/a"], "'d/a' would lie among those of 'd'"),
         (["--input", "{}={/}", "cat", ":::", "a", "d/a"], "would both be called a"),
         (["--input", "{2}", "cat", ":::", "a"], "stand for no value"),
         (["--input", "{}", "--cwd", ".", "cat", ":::", "a"], "leave out --cwd"),
         (["--each-file", "data:none/*", "cat"], "there is no data set none"),
-        (["--each-file", "shards/*", "cat"], "a job or a data set and a pattern"),
+        (["--each-file", "shards/*", "cat"], "shards/*: nothing matches"),
         (["--each-file", "job:1/*", "cat", ":::", "a"], "the files are the arguments"),
     ],
 )

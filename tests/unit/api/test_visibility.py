@@ -98,7 +98,7 @@ class Scene:
         for number, variant in enumerate(variants):
             at = time.time()
             apply(
-                c.AddSchedule("", f"s{number}", replace(variant, after=(), graph=None), "@daily", "UTC", at, at),
+                c.AddSchedule("", f"s{number}", replace(variant, after=(), graph=None, by=""), "@daily", "UTC", at, at),
                 self._origin,
             )
         self._submit("dependent", variants[-1])
