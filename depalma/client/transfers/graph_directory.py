@@ -6,9 +6,9 @@ import os
 import posixpath
 import re
 import shutil
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from itertools import count
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -18,41 +18,31 @@ from depalma import items
 from depalma.client.api_call import ApiCall
 from depalma.client.project.project_snapshot import keep_all_files
 from depalma.client.routes import job_output
-from depalma.client.routes import jobs as job_routes
 from depalma.client.submission.graph_text import VALUE_OF, comment, step_text
 from depalma.client.submission.item_sources import Texts, sheet_of, texts_of
 from depalma.client.submission.tables import BadItems
 from depalma.client.transfers import blobs, job_code, result_files
+from depalma.client.transfers.graph_inputs import GRAPH_FILE, SETTINGS_FILE, GraphInputs, NoStep
 from depalma.client.transfers.task_archives import fetch_archive
 from depalma.client.transfers.trees import download_tree
-from depalma.common.files import merging, walker
+from depalma.common.files import merging
 from depalma.errors import Rejected
 from depalma.model.data.each_file import MAX_FILES, giver_of
 from depalma.model.data.path_claims import below, start_of
 from depalma.model.jobs import Dependency, JobSpec, Payload, Script, script_of
-from depalma.model.software.projects import FETCHED_LOCK, FETCHED_START
+from depalma.model.software.projects import FETCHED_START
 from depalma.model.submission.best_tasks import best_text
 from depalma.model.submission.graph_steps import StoredStep, options_of
 from depalma.model.submission.item_names import default_by
 from depalma.model.submission.map_rows import NamedRow, Row, row_in
 from depalma.model.submission.scripts import interpreter_of, with_python
 from depalma.model.submission.typed_commands import ONE_VALUE, typed_words
-from depalma.model.task_states import CUT_SHORT_STATES
 from depalma.model.text import saved_text
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import ResultOriginJson
 
-GRAPH_FILE = "graph.yaml"
-_SHIELD = "pyproject.toml", "# This file keeps the defaults of a project around this directory away from the graph.\n"
-#: No input gets one of these names at the top of the directory.
-_RESERVED = frozenset({GRAPH_FILE, _SHIELD[0], FETCHED_LOCK, ".git", ".depalma-next"})
-#: Writes files into the directory that it is given, which does not exist yet.
-_Fetch = Callable[[Path], ApiCall[object]]
-
-
-class _NoStep(Exception):
-    """A job cannot be a step, for a reason that has shown while its files were fetched."""
+_SHIELD = "This file keeps the defaults of a project around this directory away from the graph."
 
 
 def write_graph(origin: ResultOriginJson, directory: str | os.PathLike[str], env: Iterable[str] = ()) -> ApiCall[Path]:
@@ -91,9 +81,11 @@ class _Writer:
         self._specs = {one.job: msgspec.convert(one.spec, JobSpec) for one in steps if one.spec}
         self._names = _names_of(steps)
         self._running: set[int] = set()  #: the jobs that have become steps
-        self._fetched: dict[object, dict[str, str]] = {}
-        self._doubts: list[str] = []  #: of the present step
-        self._job = 0  #: of the present step
+        self._inputs = GraphInputs(top)
+        # These are of the present step.
+        self._job = 0
+        self._doubts: list[str] = []
+        self._notes: list[str] = []
 
     def write(self, results: Sequence[int]) -> ApiCall[None]:
         """Fetches the files of all steps, and writes the graph's file."""
@@ -104,17 +96,18 @@ class _Writer:
         heading += f"#   depalmactl submit --wait -f {GRAPH_FILE}\n"
         heading += comment("This graph is INCOMPLETE; the comments below say where.") * bool(self.gaps)
         (self.top / GRAPH_FILE).write_text(f"{heading}jobs:\n" + "\n".join(texts), "utf-8", newline="\n")
-        (self.top / _SHIELD[0]).write_text(_SHIELD[1])
+        (self.top / SETTINGS_FILE).write_text(comment(_SHIELD))
 
     def _text_of(self, stored: StoredStep) -> ApiCall[str]:
         """Returns the lines of a job in the file. If it cannot be a step, they are all comments."""
-        self._job, self._doubts = stored.job, list(stored.doubts)
+        self._job, self._doubts, self._notes = stored.job, list(stored.doubts), [f"job {stored.job}"]
+        self._inputs.step = self._names[stored.job]
         name, spec, obstacles, text = self._names[stored.job], self._specs.get(stored.job), [*stored.obstacles], ""
         if spec and spec.kind == "command":
             try:
                 text = step_text(name, (yield from self._step(spec)), stored.withheld)
-            except (_NoStep, Rejected) as error:
-                obstacles.append(str(error) if isinstance(error, _NoStep) else f"its files cannot be had: {error}")
+            except (NoStep, Rejected) as error:
+                obstacles.append(str(error) if isinstance(error, NoStep) else f"its files cannot be had: {error}")
         self._doubts += (
             f"the value of {one} is not written; its user can add it with --env {one}, or else set {VALUE_OF}{one}"
             for one in stored.withheld
@@ -126,34 +119,40 @@ class _Writer:
             gaps = [f"{name} (job {stored.job}): {doubt}" for doubt in self._doubts]
             self._running.add(stored.job)
         self.gaps += gaps
-        return "".join(comment(line, "  ") for line in gaps or [f"job {stored.job}"]) + text
+        return "".join(comment(line, "  ") for line in gaps or ["; ".join(self._notes)]) + text
 
     def _step(self, spec: JobSpec) -> ApiCall[dict[str, Any]]:
-        """Fetches the files of a job, and returns the keys of its step. Errors: _NoStep, Rejected."""
+        """Fetches the files of a job, and returns the keys of its step. Errors: NoStep, Rejected."""
         options = options_of(spec)
         step: dict[str, Any] = {"command": options.pop("command"), "input": [], "after": [], "after-each": []}
         code = yield from self._code(spec)
         if script := script_of(spec):
             yield from self._add_script(spec, script, code, step)
         step = {"command": step["command"], **(yield from self._items(spec, step["input"]))} | step
-        taken: dict[str, str] = {}  #: the paths here of files that the job did not have as inputs, by those in a task
+        pinned: list[tuple[str, str]] = []  # What has become an input: its path in a task, and its path here.
         for one in spec.after:
             if one.job in self._running:
                 _add_dependency(one, self._names[one.job], step, options)
             elif one.checkpoint or (one.each and (one.files or one.gives_tasks)):
-                raise _NoStep(f"its tasks need those of {self._names[one.job]}, which is no step")
+                raise NoStep(f"its tasks need those of {self._names[one.job]}, which is no step")
             elif one.files:
-                taken |= yield from self._results(spec, one)
-        for data in (one for one in spec.data if one.tree and not one.hub):
-            taken[data.path or data.name] = yield from self._tree(data.tree, data.name)
-        for path in taken if code else ():
+                pinned += (yield from self._results(spec, one)).items()
+        for data in spec.data:
+            if data.tree and not data.hub:
+                pinned.append((data.path or data.name, (yield from self._inputs.tree(data.tree, data.name))))
+                self._notes.append(f"{pinned[-1][1]} is version {data.version} of the data set {data.name}")
+        for path, _ in pinned if code else ():
             if (self.top / code / below(start_of(spec), path)).is_dir():
                 self._doubts.append(f"its input {path} is mixed with the directory of that name in {code}")
-        if archive := spec.inputs:
-            taken |= yield from self._files(archive, lambda path: fetch_archive(archive, path))
-        step["input"] += (_input(here, name) for name, here in taken.items())
+        if spec.inputs:
+            pinned += (yield from self._inputs.add(spec.inputs, partial(fetch_archive, spec.inputs))).items()
+        if len(dict(pinned)) < len(pinned):
+            raise NoStep("two of its inputs would have the same name")
+        step["input"] += (_input(here, name) for name, here in pinned)
         if spec.stdin:
-            step["stdin"] = yield from self._file(f"{self._names[self._job]}.stdin", (yield from _read(spec.stdin)))
+            step["stdin"] = yield from self._inputs.file(
+                f"{self._names[self._job]}.stdin", (yield from _read(spec.stdin))
+            )
         if not (code or step["input"] or spec.cwd) and re.match(r"\s*[^\s/]+/", typed_words(spec)[0]):
             step["in-scratch"] = True  # A program that lies here would make it run here.
         step |= {"project": code or [], "env": spec.env or []}
@@ -169,14 +168,16 @@ class _Writer:
             )
         if spec.arguments is None:
             if own:
-                raise _NoStep("it has not got its tasks")
+                raise NoStep("it has not got its tasks")
             return keys
         rows = _rows_in(spec, (yield from _read(spec.arguments)))
         if own and own.paths and own.tree:
             if own.pattern:
-                above = (yield from self._tree(own.tree, own.data.name if own.data else "files")) + "/"
+                above = (yield from self._inputs.tree(own.tree, own.data.name if own.data else "files")) + "/"
+                if own.data:
+                    self._notes.append(f"{above} is version {own.data.version} of the data set {own.data.name}")
             else:
-                places = yield from self._files(own.tree, lambda path: download_tree(own.tree, path))
+                places = yield from self._inputs.add(own.tree, partial(download_tree, own.tree))
                 above = next((here.removesuffix(name) for name, here in places.items()), "")
             inputs += (f"{above}{path}={path}" if above else path for path in own.paths)
         # Without `by`, the cells of a job with own files are the parts of its names, and other jobs have only numbers.
@@ -188,7 +189,7 @@ class _Writer:
         if not columns.names:
             return {"arguments": [list(row) if len(row) > 1 else row[0] for row in rows]} | keys
         sheet = _sheet(columns.names, rows, texts_of(typed_words(spec), {"by": by, "inputs": inputs}))
-        return {"csv": (yield from self._file(f"{self._names[self._job]}.csv", sheet))} | keys
+        return {"csv": (yield from self._inputs.file(f"{self._names[self._job]}.csv", sheet))} | keys
 
     def _code(self, spec: JobSpec) -> ApiCall[str]:
         """Fetches the snapshot and the lock of a job, and returns their directory; empty if it has neither."""
@@ -199,16 +200,15 @@ class _Writer:
         name = "code" if is_alone else f"code-{self._names[job]}"
 
         def fetch(path: Path) -> ApiCall[None]:
-            yield from job_code.fetch_code(job, path / name)
+            yield from job_code.fetch_code(job, path)
             if project.directory:
-                (start := path / FETCHED_START).parent.mkdir()
+                (start := path.parent / FETCHED_START).parent.mkdir()
                 start.write_text(project.directory, "utf-8")
-                merging.merge(start.parent, path / name / start.parent.name)  # This follows no link of the snapshot.
-            keep_all_files(path / name)
+                merging.merge(start.parent, path / start.parent.name)  # This follows no link of the snapshot.
+            keep_all_files(path)
 
         key = project.source, project.environment, project.directory, spec.script
-        (place,) = (yield from self._files(key, fetch)).values()
-        return place
+        return (yield from self._inputs.add_one(key, name, fetch))
 
     def _add_script(self, spec: JobSpec, script: Script, code: str, step: dict[str, Any]) -> ApiCall[None]:
         """Writes a job's script, and makes the step's command start it, since a graph has no scripts of its own."""
@@ -220,57 +220,21 @@ class _Writer:
         if code and script.place and (self.top / code / script.place).resolve().is_file():
             path = posixpath.relpath(f"/{script.place}", f"/{start_of(spec)}")
             if (self.top / code / script.place).read_bytes() != data:
-                raise _NoStep("its script differs from the file in its snapshot")
+                raise NoStep("its script differs from the file in its snapshot")
         else:
-            step["input"].append(_input((yield from self._file(script.name, data)), path))
+            step["input"].append(_input((yield from self._inputs.file(script.name, data)), path))
         step["command"] = [*program, path, *spec.argv[1:]]
 
     def _results(self, spec: JobSpec, taken: Dependency) -> ApiCall[dict[str, str]]:
         """Fetches what a job took from one that is no step. Returns the paths here, by those in a task."""
         source, name = self._specs.get(taken.job), self._names[taken.job]
         if source is None or (start_of(spec) != "." and source.project and taken.files == "."):
-            raise _NoStep(f"it needs the files of {name}, which is no step")
+            raise NoStep(f"it needs the files of {name}, which is no step")
         everything = bool(source.checkpoint) or not (spec.reuse or source.reuse)
-        key = taken.job, taken.task, everything
-        (place,) = (
-            yield from self._files(key, lambda path: _save_results(taken, path / f"results-of-{name}", everything))
-        ).values()
-        return {below(taken.files, entry): f"{place}/{entry}" for entry in sorted(os.listdir(self.top / place))}
-
-    def _tree(self, tree: Payload, name: str) -> ApiCall[str]:
-        """Fetches a stored directory, and returns its path."""
-        (place,) = (yield from self._files((tree, "whole"), lambda path: download_tree(tree, path / name))).values()
-        return place
-
-    def _file(self, name: str, data: bytes) -> ApiCall[str]:
-        """Writes a file, and returns its path."""
-
-        def write(path: Path) -> ApiCall[None]:
-            path.mkdir()
-            (path / name).write_bytes(data)
-            yield from ()
-
-        (place,) = (yield from self._files(data, write)).values()
-        return place
-
-    def _files(self, key: object, fetch: _Fetch) -> ApiCall[dict[str, str]]:
-        """Fetches files, unless that was done for this key, and returns the path here of each entry at their top.
-
-        They come to the top of the directory, or into one of their own if any name is taken by something different.
-        """
-        if key not in self._fetched:
-            new = self.top / ".depalma-next"
-            try:
-                yield from fetch(new)
-                entries, place = sorted(os.listdir(new)), ""
-                if not all(_may_join(new / name, self.top / name) for name in entries):
-                    places = (f"for-{self._names[self._job]}{f'-{number}' * (number > 1)}" for number in count(1))
-                    place = next(one for one in places if not os.path.lexists(self.top / one))
-                merging.merge(new, self.top / place)
-            finally:
-                shutil.rmtree(new, ignore_errors=True)
-            self._fetched[key] = {name: posixpath.join(place, name) for name in entries}
-        return self._fetched[key]
+        here = yield from self._inputs.results(taken, f"results-of-{name}", everything=everything)
+        if taken.files != ".":
+            return {taken.files: here}
+        return {entry: f"{here}/{entry}" for entry in sorted(os.listdir(self.top / here))}
 
 
 def _names_of(steps: Sequence[StoredStep]) -> dict[int, str]:
@@ -308,21 +272,21 @@ def _input(here: str, name: str) -> str:
 
 
 def _rows_in(spec: JobSpec, packed: bytes) -> list[Row]:
-    """Returns the cells of each item of a job. Errors: _NoStep if a list or a sheet would give the tasks others."""
+    """Returns the cells of each item of a job. Errors: NoStep if a list or a sheet would give the tasks others."""
     rows = []
     for position in range(0, items.count(packed), spec.hosts or 1):
         try:
             row, number = row_in(spec.columns or ONE_VALUE, items.read(packed, position).decode())
         except UnicodeDecodeError:
-            raise _NoStep("an argument of it is not UTF-8") from None
+            raise NoStep("an argument of it is not UTF-8") from None
         rows.append(row)
         if number not in (None, len(rows)) or isinstance(row, NamedRow) or spec.first_index:
-            raise _NoStep("its tasks have their names or numbers from another job")
+            raise NoStep("its tasks have their names or numbers from another job")
     return rows
 
 
 def _sheet(names: Row, rows: list[Row], texts: Texts) -> bytes:
-    """Returns a CSV file. Errors: _NoStep if a step with these texts would read other rows from it."""
+    """Returns a CSV file. Errors: NoStep if a step with these texts would read other rows from it."""
 
     def cell(text: str) -> str:
         return '"' + text.replace('"', '""') + '"' if re.search(r'[,;\t"\r\n]|\A\s|\s\Z', text) else text
@@ -331,41 +295,10 @@ def _sheet(names: Row, rows: list[Row], texts: Texts) -> bytes:
     with suppress(BadItems):
         if sheet_of(data, "", texts, ())[:2] == (rows, names):
             return data
-    raise _NoStep("a sheet cannot hold its rows")
-
-
-def _may_join(new: Path, there: Path) -> bool:
-    """Returns whether a file or directory may take a path, since that is free or has the same already."""
-
-    def listing(path: Path) -> set[tuple[str, int]]:
-        top = walker.look_at("", str(path))
-        return {(one.name, one.status.st_mode) for one in (top, *(walker.walk(top.path) if top.is_directory else ()))}
-
-    if not os.path.lexists(there):
-        return there.name not in _RESERVED
-    return listing(new) == listing(there) and not any(merging.conflicts(new, there))
+    raise NoStep("a sheet cannot hold its rows")
 
 
 def _read(payload: Payload) -> ApiCall[bytes]:
     data = bytearray()
     yield from blobs.download(payload, data.extend)
     return bytes(data)
-
-
-def _save_results(taken: Dependency, top: Path, everything: bool) -> ApiCall[None]:
-    """Saves the files of a job or a task as an input of another job has them. Errors: _NoStep, Rejected."""
-    job = yield from job_routes.job(taken.job)
-    tasks = [] if taken.task is None else [(yield from job_routes.task(f"{taken.job}.{taken.task}"))]
-    after = -1 if taken.task is None else None
-    while after is not None:
-        page = yield from job_routes.task_page(taken.job, {"after": after})
-        tasks, after = tasks + page["tasks"], job_routes.next_after(page)
-    is_alone = taken.task is not None or result_files.is_single(job)
-    top.mkdir(parents=True)
-    for task, place in result_files.with_directories(job, iter(tasks), top, is_alone=is_alone):
-        if is_alone or task["state"] not in CUT_SHORT_STATES:
-            saving = result_files.save(
-                task, place, lambda _: None, job=job, everything=everything, attempt=None, force=False
-            )
-            if not (yield from saving) and task["left_files"]:
-                raise _NoStep(f"the files of task {task['id']} are no longer on its host")
