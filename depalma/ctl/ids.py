@@ -1,4 +1,4 @@
-"""How jobs and tasks are named on the command line: `42`, `42.7`, `40-45`, `3,4,5`, `last`, `train.py`.
+"""How jobs and tasks are named on the command line: `42`, `42.7`, `40-45`, `3,4,5`, `last`, `train.py`, `graph:42`.
 
 Subcommands never see names or `last`: `CliCommand.invoke` has `with_ids` replace them first.
 """
@@ -19,7 +19,8 @@ from depalma.model.text.id_lists import parse_ids
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
-    from depalma.client.routes.json_types import TaskViewJson
+    from depalma.client.jobs.named_jobs import Action
+    from depalma.client.routes.json_types import JobViewJson, TaskViewJson
     from depalma.ctl.session import CliSession
 
 _JOB = r"^(?:last|[1-9][0-9]{0,17})$"
@@ -35,11 +36,23 @@ class _Named(NamedTuple):
     text: str
 
 
+class Graph(list[Any]):
+    """What a list of jobs is parsed to if it was the name of one graph."""
+
+    def __init__(self, parsed: list[Any], name: str, steps: list[JobViewJson]) -> None:
+        super().__init__(parsed)
+        self.name, self.steps = name, steps
+
+
 class JobType(AnyType):
     """One job: `42`, `last` or a name."""
 
     name = "job"
     is_list = False
+    takes_graph = False  #: although it is no list; the value is then a `Graph`
+
+    def __init__(self, action: Action = "read") -> None:
+        self._action = action
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         """Parses ids at once. A value with a job's name is only wrapped, for `with_ids` to resolve once connected."""
@@ -53,10 +66,22 @@ class JobType(AnyType):
         """Returns a converted value as if ids had been typed for names and `last`. Errors: Rejected."""
         if not isinstance(value, _Named):
             return _without_last(session, value)
+        from depalma.client.jobs.named_jobs import chosen_for, find_graph
+
         # A name may have blanks, so only commas separate the entries of a list with names.
         parts = value.text.split(",") if self.is_list else [value.text]
-        parsed = self.parse(",".join(_as_number(session, part.strip()) for part in parts), None, None)
-        return _without_last(session, parsed)
+        numbers = []
+        for part in map(str.strip, parts):
+            steps = session.run(find_graph(part)) if self.is_list or self.takes_graph else None
+            if steps is None:
+                numbers.append(_as_number(session, part))
+                continue
+            # As ranges, by which `rm` spares kept jobs.
+            ranges = ",".join(f"{job}-{job}" for job in chosen_for(self._action, steps, session.warn))
+            if len(parts) == 1:
+                return Graph(self.parse(ranges, None, None) if self.is_list else [], part, steps)
+            numbers.append(ranges)
+        return _without_last(session, self.parse(",".join(numbers), None, None))
 
     def parse(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         """Reads an argument without names. Errors: click.BadParameter."""
@@ -84,6 +109,19 @@ class TargetType(JobType):
         return match.group(1), int(match.group(2))
 
 
+class _TargetOrGraphType(TargetType):
+    takes_graph = True
+
+
+class TargetsType(TargetType):
+    """A list of jobs, ranges of jobs, and tasks."""
+
+    is_list = True
+
+    def parse(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        return [TARGET.parse(entry, param, ctx) for entry in entries(value)]
+
+
 class JobsType(JobType):
     """A list of jobs and ranges; `resolve` makes a flat list of several such arguments."""
 
@@ -101,6 +139,7 @@ class JobsType(JobType):
 
 JOB = JobType()
 TARGET = TargetType()
+TARGET_OR_GRAPH = _TargetOrGraphType()
 JOBS = JobsType()
 
 

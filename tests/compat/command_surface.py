@@ -16,6 +16,7 @@ from unittest.mock import patch
 
 import click
 
+from depalma.client.submission.graph_entries import KEYWORDS
 from depalma.ctl.main import cli
 from tests.command_line import root_context
 from tests.compat.comparison import Facts, Owners
@@ -35,10 +36,9 @@ def command_surface() -> Owners:
 
 def script_surface(directory: Path) -> Owners:
     """Returns the keys of files that `depalmactl submit` reads, as it tells them to who uses another."""
-    graph, script = directory / "graph.yaml", directory / "script.sh"
-    graph.write_text("jobs: {one: {command: ['true'], nosuch: 1}}\n")
+    script = directory / "script.sh"
     script.write_text("#!/bin/sh\n#SBATCH --nosuch=1\ntrue\n")
-    keys = {"jobs", "command", *_told(["submit", "-f", str(graph)], "allowed: ")}
+    keys = {"jobs", *KEYWORDS.values()}
     return {
         "a graph of jobs (submit -f)": {name: {} for name in sorted(keys)},
         "#SBATCH lines of a script": {name: {} for name in _told(["submit", str(script)], "there are: ")},

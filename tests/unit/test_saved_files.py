@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from depalma.client.connecting import context_file, contexts
-from depalma.client.submission.graphs import GraphFile, specs_of
+from depalma.client.submission.graph_files import GraphFile
 from depalma.client.transfers import code_log
 from depalma.common import config
 from depalma.common.files import archive, task_files, yaml_files
@@ -22,6 +22,7 @@ from depalma.errors import ConfigError
 from depalma.model.text import saved_text
 from tests.support.directories import output_members
 from tests.unit.ctl.test_ctl_script import lab
+from tests.unit.graph_files import specs_of
 
 ROOT = Path(__file__).parents[2]
 GUIDE = (ROOT / "docs" / "jobs" / "pipelines.md").read_text()

@@ -12,10 +12,12 @@ import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from depalma.client.submission.graphs import GraphError, GraphFile, JobGraph, specs_of
+from depalma.client.submission.graph_files import GraphFile
+from depalma.client.submission.graphs import GraphError, JobGraph
 from depalma.common.files import yaml_files
 from depalma.errors import ConfigError
 from depalma.model.jobs import MAX_GRAPH
+from tests.unit.graph_files import specs_of
 
 
 def chain(first: str, link: str, length: int) -> str:
@@ -60,6 +62,7 @@ def test_the_jobs_of_a_file_are_counted_before_its_rest_is_read(tmp_path: Path) 
 
 def test_graphs_in_python_have_the_same_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("depalma.client.submission.graphs.MAX_GRAPH", 1)
+    monkeypatch.setattr("depalma.client.submission.graph_files.MAX_GRAPH", 1)
     graph = JobGraph()
     graph.command("a", ["true"])
     with pytest.raises(GraphError, match=f"1 to {MAX_GRAPH} in one graph"):

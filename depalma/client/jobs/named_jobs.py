@@ -1,54 +1,117 @@
-"""Finds the job that `last` or a name stands for: the caller's newest, or the newest of that name.
-
-The master resolves `last`. Names are looked up in the list of jobs, which includes the archive.
-"""
+"""Finds the job or the graph that `last` or a name stands for. The masters have the rule (routes/job_names.py)."""
 
 from __future__ import annotations
 
 import contextlib
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Literal
 
 from msgspec.structs import asdict, replace
 
 from depalma.client.api_call import ApiCall
-from depalma.client.connecting.login import login_name
+from depalma.client.connecting.login import log_warning
 from depalma.client.routes import jobs as job_routes
 from depalma.client.routes import storage as storage_routes
-from depalma.client.routes import users as user_routes
 from depalma.client.submission.job_fields import NamedDependency
 from depalma.errors import Rejected
-from depalma.model.attempts.in_task import JOB_USER
+from depalma.model.attempts.in_task import AGENT_SOCKET, own_attempt
 from depalma.model.jobs import Dependency, merged_dependencies
-from depalma.model.submission.job_names import is_job_name
+from depalma.model.submission.job_names import GRAPH_PREFIX, is_job_name
+from depalma.model.text.id_lists import ids_text
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import JobViewJson, NamedJobJson
+
+#: What is to be done with the jobs of a graph. `change` stands for all other actions that change jobs.
+Action = Literal["read", "change", "set", "retry"]
+_LISTED = 20
 
 
-def newest_named(name: str) -> ApiCall[int | None]:
-    """Returns the id of the caller's newest job of this name, or None.
-
-    Jobs of other users do not count, or anybody could redirect a subcommand by submitting a job of the same name.
-    """
-    caller = yield from user_routes.whoami()
-    user = caller["name"] if caller["proven"] else os.environ.get(JOB_USER, login_name())
-    literal = re.sub(r"[*?[]", r"[\g<0>]", name)  # The filter is a glob pattern, so wildcards are escaped.
-    return (yield from _newest(name=literal, user=user))
+def _named(text: str) -> ApiCall[NamedJobJson]:
+    """Asks for a name as this process sees it. Errors: Rejected (unknown_job)."""
+    return job_routes.named(text, ".".join(own_attempt(os.environ)[:2]) if AGENT_SOCKET in os.environ else "")
 
 
-def _newest(**filters: str) -> ApiCall[int | None]:
-    """Returns the id of the newest job that matches the filters, however long ago it ended; None if there is none."""
-    found = (yield from job_routes.job_list({**filters, "all": 1}, limit=1))["jobs"]
-    return found[0]["id"] if found else None
+def newest_named(name: str) -> ApiCall[NamedJobJson | None]:
+    """Returns the job or graph that a name stands for, or None."""
+    try:
+        return (yield from _named(name))
+    except Rejected as error:
+        if error.code != "unknown_job":
+            raise
+        return None
+
+
+def _steps(first_job: int) -> ApiCall[list[JobViewJson]]:
+    """Returns the jobs of a graph that are still known, in its order."""
+    return (yield from job_routes.job_list({"graph": first_job, "all": 1}))["jobs"][::-1]
+
+
+def step_of(job: JobViewJson) -> str:
+    """Returns a job's key in its graph, or else its name."""
+    return job["graph"]["step"] if job["graph"] else job["name"]
+
+
+def find_graph(text: str) -> ApiCall[list[JobViewJson] | None]:
+    """Returns the jobs of the graph that a text stands for; None if it stands for none."""
+    found = (yield from newest_named(text)) if is_job_name(text) else None
+    return (yield from _steps(found["job"])) if found and found["is_graph"] else None
+
+
+def find_steps(graph: str) -> ApiCall[dict[str, int]]:
+    """Returns the ids of a graph's jobs by their steps. Errors: Rejected (unknown_job)."""
+    found = yield from _named(GRAPH_PREFIX + graph.removeprefix(GRAPH_PREFIX))
+    return {step_of(job): job["id"] for job in (yield from _steps(found["job"]))}
+
+
+def chosen_for(action: Action, steps: list[JobViewJson], warn: Callable[[str], None] = log_warning) -> list[int]:
+    """Returns the jobs of a graph that an action is to name. Errors: Rejected if there is nothing to retry."""
+    if action != "read" and (live := [job for job in steps if not job["archived"]]):
+        if action == "set" and (archived := [job["id"] for job in steps if job["archived"]]):
+            warn(f"these jobs of the graph are in the archive, and cannot be changed: {ids_text(archived)}")
+        steps = live
+    ids = {job["id"] for job in steps}
+    if action == "retry":  # What another step has cancelled comes back with that step.
+        steps = [
+            job for job in steps if has_failed(job) or (job["tasks"]["cancelled"] and job["cancelled_for"] not in ids)
+        ]
+        if not steps:
+            raise Rejected(
+                "no step of this graph has failed or was cancelled; to repeat it, submit it again", code="rejected"
+            )
+    return [job["id"] for job in steps]
+
+
+def has_failed(job: JobViewJson) -> bool:
+    """Returns whether a task of a job has failed, even if others still run."""
+    return bool(job["tasks"]["failed"] or job["tasks"]["lost"])
+
+
+def not_one_job(text: str, steps: list[JobViewJson]) -> Rejected:
+    """Returns the error for a graph's name where one job is needed."""
+    some = ", ".join(f"{step_of(job)} ({job['id']})" for job in steps[:_LISTED]) + ", …" * (len(steps) > _LISTED)
+    return Rejected(f"{text} is a graph, but one job is needed here; its steps are {some}", code="bad_field")
+
+
+def _one_job(text: str, found: NamedJobJson) -> ApiCall[int]:
+    if found["is_graph"]:
+        raise not_one_job(text, (yield from _steps(found["job"])))
+    return found["job"]
 
 
 def find_job(text: str) -> ApiCall[int]:
-    """Returns the id for a name, for `last`, or for a number. Errors: Rejected (unknown_job)."""
-    if not is_job_name(text):
-        return int(text) if text.isdecimal() else (yield from job_routes.job(text))["id"]
-    job = yield from newest_named(text)
-    if job is None:
-        raise _unknown(text)
-    return job
+    """Returns the id for a name, for `last`, or for a number. Errors: Rejected (unknown_job; bad_field for a graph)."""
+    return int(text) if text.isdecimal() else (yield from _one_job(text, (yield from _named(text))))
+
+
+def find_jobs(text: str, action: Action = "read") -> ApiCall[list[int]]:
+    """Returns the id of a job as `find_job` does, or the ids of a graph. Errors: Rejected."""
+    if text.isdecimal():
+        return [int(text)]
+    found = yield from _named(text)
+    return chosen_for(action, (yield from _steps(found["job"]))) if found["is_graph"] else [found["job"]]
 
 
 def find_task(text: str) -> ApiCall[tuple[int, int | None]]:
@@ -61,10 +124,11 @@ def find_task(text: str) -> ApiCall[tuple[int, int | None]]:
         return (yield from find_job(text)), None
     if not is_job_name(text):
         return (yield from find_job(match[1])), int(match[2])
-    for name, task in ((text, None), (match[1], int(match[2]))):
-        if job := (yield from newest_named(name)):
-            return job, task
-    raise _unknown(text)
+    if found := (yield from newest_named(text)):
+        return (yield from _one_job(text, found)), None
+    if found := (yield from newest_named(match[1])):
+        return (yield from _one_job(match[1], found)), int(match[2])
+    raise Rejected(f"you have no job named {text!r}; see: depalmactl jobs --me --all", code="unknown_job")
 
 
 def spare_sources(after: Iterable[Dependency]) -> ApiCall[None]:
@@ -81,7 +145,10 @@ def with_ids(after: Iterable[Dependency]) -> ApiCall[tuple[Dependency, ...]]:
     """Returns dependencies with ids in place of names. Errors: Rejected (unknown_job)."""
     found = []
     for one in after:
-        found.append((yield from _with_id(one)) if isinstance(one, NamedDependency) else one)
+        if isinstance(one, NamedDependency) and one == NamedDependency(0, one.when, name=one.name):  # It only waits.
+            found += [Dependency(job, one.when) for job in (yield from find_jobs(one.name))]
+        else:
+            found.append((yield from _with_id(one)) if isinstance(one, NamedDependency) else one)
     if any(one.job_name or one.checkpoint_task is not None for one in found):
         # Whoever starts from the checkpoint of one task need not wait for the other tasks.
         found = [replace(one, task=one.checkpoint_task) if one.checkpoint and not one.files else one for one in found]
@@ -100,7 +167,3 @@ def _with_id(one: NamedDependency) -> ApiCall[Dependency]:
     else:
         fields["job"] = yield from find_job(text)
     return Dependency(**fields)
-
-
-def _unknown(name: str) -> Rejected:
-    return Rejected(f"you have no job named {name!r}; see: depalmactl jobs --me --all", code="unknown_job")

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
         JobsFoundJson,
         JobViewJson,
         LinesJson,
+        NamedJobJson,
         QueuePageJson,
         StoredCallJson,
         TaskListJson,
@@ -49,6 +50,11 @@ def _job_path(job_id: int | str) -> str:
 def job(job_id: int | str, *, stale: bool = False) -> ApiCall[JobViewJson]:
     """Returns one job. With `stale`, any master answers, also without a leader. Errors: Rejected (unknown_job)."""
     return get(_job_path(job_id), {"consistency": "stale" if stale else None})
+
+
+def named(name: str, task: str) -> ApiCall[NamedJobJson]:
+    """Returns the job or graph that a name stands for, seen from a task if any. Errors: Rejected (unknown_job)."""
+    return get("/v1/job-names", {"name": name, "task": task or None})
 
 
 def job_when_over(job_id: int, wait_s: float) -> ApiCall[JobViewJson]:

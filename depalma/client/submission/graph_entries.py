@@ -58,13 +58,16 @@ JobEntry = TypedDict(  # type: ignore[misc]
 )
 
 
-def with_keywords(entry: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns a job's entry with Python's keyword for each key. Errors: ValueError for an unknown or repeated one."""
+def with_keywords(entry: Mapping[str, Any], also: tuple[str, ...] = ()) -> dict[str, Any]:
+    """Returns a job's entry with Python's keyword for each key. Errors: ValueError for an unknown or repeated one.
+
+    `also` are further keys that the error may suggest.
+    """
     found: dict[str, Any] = {}
     keys: dict[str, str] = {}
     for key, value in entry.items():
         if key not in KEYWORDS:
-            raise ValueError(f"unknown option {key!r}; {_advice(str(key))}")
+            raise ValueError(f"unknown option {key!r}; {_advice(str(key), also)}")
         keyword = KEYWORDS[key]
         if opposite := _NEGATIONS.get(key.replace("-", "_")):
             if not isinstance(value, bool):
@@ -78,11 +81,11 @@ def with_keywords(entry: Mapping[str, Any]) -> dict[str, Any]:
     return found
 
 
-def _advice(key: str) -> str:
+def _advice(key: str, also: tuple[str, ...]) -> str:
     from difflib import get_close_matches
 
-    near = get_close_matches(key, KEYWORDS, 1, 0.7)
-    return f"did you mean {near[0]!r}?" if near else f"allowed: {', '.join(sorted(_TYPES))}"
+    near = get_close_matches(key, [*also, *(one for one in KEYWORDS if "_" in key or "_" not in one)], 1, 0.7)
+    return f"did you mean {near[0]!r}?" if near else "the keys are the options in: depalmactl submit --help"
 
 
 def with_variables(entry: Mapping[str, Any]) -> dict[str, Any]:

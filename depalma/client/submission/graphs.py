@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, NotRequired, TypedDict, Unpack
+from typing import Any, NamedTuple, Unpack
 
 import msgspec
 
@@ -14,15 +15,14 @@ from depalma.client.functions import Function
 from depalma.client.jobs.handles import JobHandle
 from depalma.client.results.job_results import JobResults
 from depalma.client.submission import map_jobs, specs, submitting
-from depalma.client.submission.graph_entries import JobEntry, with_keywords, with_variables
-from depalma.client.submission.job_fields import NamedDependency, several
+from depalma.client.submission.job_fields import NamedDependency
 from depalma.client.submission.job_inputs import split_inputs
 from depalma.client.submission.specs import JobOptions, PreparedJob
 from depalma.errors import DepalmaError
 from depalma.model import Dependency
+from depalma.model.data.submit_directory import needs_other_directory
 from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS, GraphStep
 from depalma.model.submission.reuse import ReuseForecast
-from depalma.model.text.id_lists import parse_ids
 from depalma.model.text.names import normalised
 
 _WHENS = ("ok", "fail", "any")
@@ -37,6 +37,10 @@ class _Named(NamedTuple):
     files: str = ""
 
 
+#: A job, and what it waits for within its graph.
+Step = tuple[PreparedJob, list[_Named]]
+
+
 class GraphError(DepalmaError, ValueError):
     """A graph that cannot be submitted, and why."""
 
@@ -45,8 +49,23 @@ class JobGraph:
     """The jobs of one submission. In `after` and `after_each` a name of the graph (`"prepare"`, `"train:any"`) refers
     to that job, also if it is added later."""
 
-    def __init__(self) -> None:
-        self._jobs: dict[str, tuple[PreparedJob, list[_Named]]] = {}
+    def __init__(self, name: str = "") -> None:
+        self.name = name  #: stands for all its jobs once they are submitted
+        self._jobs: dict[str, Step] = {}
+
+    def load(
+        self, path: str | os.PathLike[str], /, parameters: Mapping[str, object] = {}, **options: Unpack[JobOptions]
+    ) -> list[str]:
+        """Adds the steps of a YAML file, as `depalmactl submit -f` reads it; returns their names.
+
+        `options` are defaults for these steps. A graph without a name gets the file's. Errors: GraphError.
+        """
+        from depalma.client.submission.graph_files import read_graph  # loads YAML
+
+        given = {key: value for key, value in specs.rereadable(options).items() if value is not None}
+        name, steps = read_graph(path, parameters, given)
+        self.name = self.name or name
+        return [self._add(key, *step) for key, step in steps.items()]
 
     def command(
         self,
@@ -65,7 +84,7 @@ class JobGraph:
         With `arguments`, the command has the replacement strings of `depalmactl map`, such as `{/.}`. An argument that
         is a list fills `{1}`, `{2}` and so on. With `literal_braces`, only `{}` is replaced.
         """
-        dependencies, options_left = _split(name, dict(options))
+        dependencies, options_left = split_dependencies(name, dict(options))
         options_left |= {"cwd": cwd, "array": array, "arguments": arguments, "literal_braces": literal_braces}
         prepared = map_jobs.command_job(argv, options_left)
         return self._add(name, prepared, dependencies)
@@ -81,7 +100,7 @@ class JobGraph:
         **options: Unpack[specs.FunctionOptions],
     ) -> str:
         """Adds a job with one call an item, see `Client.map`; returns its name."""
-        dependencies, options_left = _split(name, dict(options))
+        dependencies, options_left = split_dependencies(name, dict(options))
         calls = functions.one_call_each(items, *more, strict=strict)
         return self._add(name, specs.function_job(fn, calls, is_map=True, options=options_left), dependencies)
 
@@ -97,8 +116,8 @@ class JobGraph:
 class Graph(JobGraph):
     """A graph of a `Client`."""
 
-    def __init__(self, client: CoreOwner) -> None:
-        super().__init__()
+    def __init__(self, client: CoreOwner, name: str = "") -> None:
+        super().__init__(name)
         self._client = client
 
     def submit(self) -> dict[str, JobHandle]:
@@ -106,7 +125,7 @@ class Graph(JobGraph):
 
         Errors: GraphError for a name that is not there; Rejected, which names the cycle if there is one.
         """
-        prepared_jobs = with_projects(core_of(self._client), resolved(self._jobs))
+        prepared_jobs = with_projects(core_of(self._client), resolved(self._jobs, self.name))
         core_of(self._client).check_futures(one for job in prepared_jobs.values() for one in job.pickles)
         ids = core_of(self._client).run(submitting.submit_graph(list(prepared_jobs.values())))
         expect_notices(core_of(self._client), prepared_jobs.values(), ids)
@@ -117,13 +136,20 @@ class Graph(JobGraph):
 
     def dry_run(self) -> dict[str, ReuseForecast]:
         """Returns for each name which tasks would be reused, and why the others would run. Nothing is submitted."""
-        prepared_jobs = with_projects(core_of(self._client), resolved(self._jobs))
+        prepared_jobs = with_projects(core_of(self._client), resolved(self._jobs, self.name))
         return core_of(self._client).run(submitting.try_graph(prepared_jobs))
 
 
 def with_projects(core: ClientCore, jobs: Mapping[str, PreparedJob]) -> dict[str, PreparedJob]:
     """Returns the jobs of a graph with their projects. They share the snapshot that is taken for the first."""
-    return {name: core.with_project(jobs[name], in_loop=position > 0) for position, name in enumerate(jobs)}
+    return {name: placed(core.with_project(jobs[name], in_loop=position > 0)) for position, name in enumerate(jobs)}
+
+
+def placed(job: PreparedJob) -> PreparedJob:
+    """Keeps a step such as `./program` out of the caller's directory if it has got a project or the files of a job."""
+    if job.spec.cwd or job.spec.submit_directory is None or not needs_other_directory(job.spec):
+        return job
+    return msgspec.structs.replace(job, spec=msgspec.structs.replace(job.spec, submit_directory=None))
 
 
 def expect_notices(core: ClientCore, jobs: Iterable[PreparedJob], ids: Iterable[int]) -> None:
@@ -140,101 +166,7 @@ def expect_notices(core: ClientCore, jobs: Iterable[PreparedJob], ids: Iterable[
         core.stream.watch(job, JobResults(job))
 
 
-class GraphFile(TypedDict):
-    """The shape of a YAML file of jobs: where it has texts, and where numbers."""
-
-    jobs: dict[str, JobEntry]
-    reuse: NotRequired[bool]
-
-
-def specs_of(document: object, defaults: Mapping[str, Any] | None = None) -> dict[str, PreparedJob]:
-    """Returns the jobs of a YAML document, by name: `jobs: {NAME: {command: …, after: …, OPTION: …}}`.
-
-    `command` is a list, or a line for the shell; graph_entries.py has the other keys. `defaults` are options for all
-    jobs. Errors: GraphError that names the job and the key.
-    """
-    if (
-        not isinstance(document, dict)
-        or set(document) - {"reuse"} != {"jobs"}
-        or not isinstance(document["jobs"], dict)
-    ):
-        keys = ", ".join(map(repr, document)) if isinstance(document, dict) else type(document).__name__
-        raise GraphError(f"{keys or 'nothing'} given; allowed: jobs, with a job under each name, and reuse")
-    if "reuse" in document:
-        defaults = {**(defaults or {}), "reuse": document["reuse"]}
-    if not document["jobs"]:
-        raise GraphError("jobs: none given; allowed: one or more")
-    if len(document["jobs"]) > MAX_GRAPH:
-        raise GraphError(TOO_MANY_JOBS)
-    prepared_jobs: dict[str, tuple[PreparedJob, list[_Named]]] = {}
-    for name, entry in document["jobs"].items():
-        if not isinstance(name, str) or not isinstance(entry, dict):
-            raise GraphError(f"{name!r}: allowed: a name, and under it a mapping with command")
-        try:
-            values = with_variables(with_keywords(entry))
-        except ValueError as error:
-            raise GraphError(f"{name}: {error}") from error
-        if values.pop("in_scratch", None) and values.setdefault("cwd", ""):
-            raise GraphError(f"{name}: give cwd or in_scratch, not both")
-        command = values.pop("command", None)
-        if is_line := isinstance(command, str) and bool(command):
-            command = [command]
-        if not isinstance(command, list) or not command or not all(isinstance(word, str) for word in command):
-            raise GraphError(f"{name}: command: {command!r} given; allowed: a list of words, or a line for the shell")
-        for option in ("after", "after_each"):
-            if (given := values.pop(option, None)) is not None:
-                values[option] = _with_id_lists(f"{name}: {option}", given, document["jobs"])
-        dependencies, options = _split(name, values)
-        options = _with_defaults(options, defaults or {})
-        try:
-            if options.get("arguments") is not None:  # YAML would have turned 1.10 into 1.1, and 010 into 8
-                for row in map_jobs.rows_of(options["arguments"]):
-                    several("arguments", row, str)
-            prepared = map_jobs.command_job(command, options, is_line=is_line)
-            # The dependencies were checked when they were read, and may still have names in place of ids.
-            msgspec.convert(msgspec.to_builtins(prepared.spec) | {"after": ()}, type=type(prepared.spec))
-        except msgspec.ValidationError as error:
-            what, _, field = str(error).partition(" - at `$.")
-            field = field.rstrip("`")
-            given = f"; {entry[field]!r} given" if field in entry else ""
-            raise GraphError(f"{name}: {field}: {what[:1].lower()}{what[1:]}{given}") from error
-        except (TypeError, ValueError, DepalmaError) as error:
-            raise GraphError(f"{name}: {error}") from error
-        prepared_jobs[name] = prepared, dependencies
-    return resolved(prepared_jobs)
-
-
-def _with_defaults(options: dict[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns a job's options on top of the defaults. An option replaces its default, except that `env` is merged.
-
-    A job with `arguments` gets no default `array`, because the two exclude each other.
-    """
-    if isinstance(options.get("env"), Mapping):
-        options["env"] = {**defaults.get("env", {}), **options["env"]}
-    if "arguments" in options:
-        options.setdefault("array", None)
-    return {**defaults, **options}
-
-
-def _with_id_lists(where: str, given: object, names: Mapping[str, object]) -> list[object]:
-    """Returns the dependencies of a job in a YAML file, with lists of ids such as `3,4,7-9` expanded.
-
-    Errors: GraphError.
-    """
-    found: list[object] = []
-    for one in given if isinstance(given, list) else [given]:
-        jobs, colon, when = str(one).partition(":")
-        if jobs.isdigit() and jobs in names:
-            raise GraphError(f"{where}: {jobs} may be the job with this id or the one of this name; rename the latter")
-        try:
-            is_list = jobs not in names and re.fullmatch(r"[0-9][0-9,;.\s–-]*", jobs)
-            found += [job + colon + when for job in parse_ids(jobs)] if is_list else [one]
-        except ValueError as error:
-            raise GraphError(f"{where}: {error}") from error
-    return found
-
-
-def _split(name: str, options: dict[str, Any]) -> tuple[list[_Named], dict[str, Any]]:
+def split_dependencies(name: str, options: dict[str, Any]) -> tuple[list[_Named], dict[str, Any]]:
     """Separates a job's dependencies on names in the graph from its options.
 
     Returns both; dependencies on ids stay in the options.
@@ -268,7 +200,7 @@ def _split(name: str, options: dict[str, Any]) -> tuple[list[_Named], dict[str, 
     return dependencies, options
 
 
-def resolved(prepared_jobs: Mapping[str, tuple[PreparedJob, list[_Named]]], graph: str = "") -> dict[str, PreparedJob]:
+def resolved(prepared_jobs: Mapping[str, Step], graph: str = "") -> dict[str, PreparedJob]:
     """Returns the jobs with the names in their dependencies replaced by positions in the graph, which are -1, -2 and so
     on.
 
@@ -287,7 +219,10 @@ def resolved(prepared_jobs: Mapping[str, tuple[PreparedJob, list[_Named]]], grap
                 raise GraphError(f"{where}: there is no {other.job!r} in the graph; allowed: {', '.join(positions)}")
             after.append(Dependency(positions[job], other.when, other.each, other.files, task=task))
         after[:0] = (_in_graph(name, one, positions) for one in prepared.spec.after)
-        spec = msgspec.structs.replace(prepared.spec, after=tuple(after), graph=GraphStep(name=graph, step=name))
+        step = GraphStep(
+            name=graph, step=name, parameters=prepared.spec.graph.parameters if prepared.spec.graph else {}
+        )
+        spec = msgspec.structs.replace(prepared.spec, after=tuple(after), graph=step)
         jobs[name] = msgspec.structs.replace(prepared, spec=spec)
     return jobs
 

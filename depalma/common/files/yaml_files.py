@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import cache
 from pathlib import Path
-from types import UnionType
+from types import NoneType, UnionType
 from typing import Any, Union, get_args, get_origin, get_type_hints, is_typeddict
 
 import yaml
@@ -67,6 +67,14 @@ def parse(text: str, shape: object, *, where: str, most_entries: Mapping[str, in
         raise ConfigError(f"{where}: {error}") from error
     except (yaml.YAMLError, ValueError, RecursionError) as error:  # ValueError: a date that there is not
         raise ConfigError(f"{where}: not YAML: {_syntax_problem(error, text)}") from error
+
+
+def reread(value: object, shape: object) -> Any:
+    """Returns a value with its texts read as the types that `shape` expects. Errors: ValueError."""
+    try:
+        return _value(yaml.compose(yaml.safe_dump(value), Loader=_Loader), shape, "")
+    except (ConfigError, yaml.YAMLError) as error:
+        raise ValueError(re.sub(r"^line [0-9]+: ", "", str(error))) from error
 
 
 def _syntax_problem(error: Exception, text: str) -> str:
@@ -140,6 +148,8 @@ def _entries(node: yaml.Node) -> dict[str, yaml.Node]:
 def _scalar(node: yaml.ScalarNode, shapes: tuple[object, ...], field: str) -> Any:
     """Converts a scalar to one of the types in `shapes`, so that `1.10` or `no` stays a text where one is expected."""
     text: str = node.value
+    if NoneType in shapes and node.tag == _TAG + "null":
+        return None
     truth = yaml.SafeLoader.bool_values.get(text.lower())
     if bool in shapes and truth is not None:
         return truth

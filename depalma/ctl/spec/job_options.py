@@ -18,7 +18,6 @@ from depalma.client.submission.job_fields import OptionError, new_job_fields
 from depalma.client.submission.job_inputs import is_job_or_task, split_inputs
 from depalma.client.submission.submit_directory import host_cwd
 from depalma.common.files import whole_files
-from depalma.ctl import ids
 from depalma.ctl.option_values import parse_env
 from depalma.ctl.session import FORMATS, CliSession
 from depalma.ctl.spec.flags import given_values
@@ -40,7 +39,10 @@ def keywords_of(session: CliSession, options: Mapping[str, Any]) -> dict[str, An
         raise click.BadParameter(str(error), param_hint="'--env'") from error
     # Only the cluster knows which job `last` is.
     for name in given.keys() & {"after", "after_each"}:
-        given[name] = [f"{ids.job_id(session, job)}:{when}" for listed in given[name] for job, when in listed]
+        from depalma.client.jobs.named_jobs import find_jobs
+
+        named = [one for listed in given[name] for one in listed]
+        given[name] = [f"{job}:{when}" for text, when in named for job in session.run(find_jobs(text))]
     given["inputs"], jobs = split_inputs(given.get("inputs"))
     for job, directory in jobs:
         if not is_job_or_task(job):
@@ -122,7 +124,7 @@ def checked_output(text: str) -> str:
 
 def stage_files(session: CliSession, options: dict[str, Any], spec: dict[str, Any]) -> None:
     """Uploads the local files that a job needs, and names them in its specification. Errors: click.BadParameter."""
-    stdin = _stdin(options.get("stdin"))  # before anything is sent
+    stdin = read_stdin(options.get("stdin"))  # before anything is sent
     paths = split_inputs(options["inputs"]).paths
     if paths:
         _stage_inputs(session, paths, spec)
@@ -130,7 +132,7 @@ def stage_files(session: CliSession, options: dict[str, Any], spec: dict[str, An
         spec["stdin"] = stored(session, stdin)
 
 
-def _stdin(name: str | None) -> bytes:
+def read_stdin(name: str | None) -> bytes:
     """Returns the content of the file of `--stdin`, where `-` is our own stdin; no bytes without that option."""
     try:
         return b"" if name is None else whole_files.read_or_stdin(name, whole_files.STDIN_BYTES)

@@ -25,6 +25,7 @@ from depalma.master.api.problems import Problem
 from depalma.master.api.route_permissions import Permission
 from depalma.master.api.services import Services
 from depalma.master.state.jobs import Job
+from depalma.master.state.queries.job_matches import parent_task
 from depalma.model.submission.job_names import is_job_name
 from depalma.model.text.names import spellings
 
@@ -48,7 +49,7 @@ class _Watched(Struct):
         abort(self.transport)
 
 
-def _own_names() -> tuple[str, ...]:
+def own_names() -> tuple[str, ...]:
     """Returns the spellings of the caller's name. With the shared token, that is the login in the request, if any."""
     caller = CALLER.get()
     if not caller.claims_names:
@@ -59,7 +60,7 @@ def _own_names() -> tuple[str, ...]:
 
 def own_jobs_test() -> Callable[[Job], bool]:
     """Returns a test of whether a job has the caller as its user or submitter, whatever the caller's rights are."""
-    users = _own_names()
+    users = own_names()
     logins = users if CALLER.get().claims_names else ()  # Other tokens have no right to a job because of its login.
     # A task's name is empty if its job has no user, and so is `submitted_by` in all jobs of the shared token.
     submitters = set(users) - {""}
@@ -161,18 +162,34 @@ class Access:
             return self.job_named(text)
         return self._services.machine.state.jobs.get(int(text)) if text.isdecimal() and len(text) < 20 else None
 
-    def last_job(self) -> Job | None:
-        """Returns the newest job that the caller owns or has submitted; anybody's for a viewer or a nameless caller."""
-        jobs = reversed(self._services.machine.state.jobs.values())
-        if not _own_names() or CALLER.get().role == "viewer":
-            return next(jobs, None)
-        return next(filter(own_jobs_test(), jobs), None)
+    def last_job(self, task: str = "") -> Job | None:
+        """Returns the newest job that the caller owns or has submitted; anybody's for a viewer or a nameless caller.
+
+        What a task has submitted counts only for that `task`, and comes first there.
+        """
+        is_own = own_jobs_test() if own_names() and CALLER.get().role != "viewer" else None
+        return self._nearest(is_own, task, or_of_other_tasks=False)
 
     def job_named(self, name: str) -> Job | None:
         """Returns the caller's newest job of that name; anybody's for a caller without a name."""
-        users, names = _own_names(), spellings(name)
-        jobs = (job for job in reversed(self._services.machine.state.jobs.values()) if job.spec.name in names)
-        return next((job for job in jobs if not users or job.spec.user in users), None)
+        users, names = own_names(), spellings(name)
+        return self._nearest(
+            lambda job: job.spec.name in names and (not users or job.spec.user in users), "", or_of_other_tasks=True
+        )
+
+    def _nearest(self, fits: Callable[[Job], bool] | None, task: str, *, or_of_other_tasks: bool) -> Job | None:
+        """Returns the newest job that fits among those that the calling task has submitted, or else no task has."""
+        own_job, of_no_task, of_other_task = CALLER.get().job, None, None
+        for job in filter(fits, reversed(self._services.machine.state.jobs.values())):
+            if (parent := job.spec.parent) is None:
+                of_no_task = of_no_task or job
+                if not (task or own_job):
+                    break
+            elif parent_task(job.spec) == task if task else 0 < parent.job == own_job:  # A token names only the job.
+                return job
+            elif or_of_other_tasks:
+                of_other_task = of_other_task or job
+        return of_no_task or of_other_task
 
     def confirm(self, caller: Caller, token: str) -> None:
         """Checks that a token is still valid, and still has the rights that `caller` had when the request began.

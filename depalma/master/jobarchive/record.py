@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from depalma.master.jobarchive import detail as details
 from depalma.master.jobarchive.results import DAMAGE, JobResults, packed, results_in, results_of, with_results
+from depalma.master.jobarchive.search import hidden_tags
 from depalma.master.jobarchive.usage import StoredHostUse, asked_for, host_uses, tally_of, use_row
 from depalma.master.state.attempt_history import AttemptHistory
 from depalma.master.state.completions import Completions, CompletionsRecord, SharedOutcome
@@ -109,6 +110,7 @@ class RawRecord(Struct, frozen=True, gc=False):
     head: Head
     stored: JobRecord  #: without `done`
     done: list[CompletionsRecord]
+    hidden_tags: tuple[str, ...] = ()
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -162,7 +164,7 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
     stored.masks, stored.requeued = b"", []
     stored.sources = None
     stored.resumption = None  # checkpoints are deleted with the job
-    return RawRecord(job.id, spec.name, spec.user, job.state(), finished_at, head, stored, done)
+    return RawRecord(job.id, spec.name, spec.user, job.state(), finished_at, head, stored, done, hidden_tags(spec))
 
 
 def pack(raw: RawRecord, results: JobResults | None = None) -> Record:
@@ -186,7 +188,7 @@ def pack(raw: RawRecord, results: JobResults | None = None) -> Record:
             del copies[-_HISTORIES:]
     return Record(
         raw.id, raw.name, raw.user, raw.state, stored.submitted_at, stored.started_at, raw.finished_at,
-        len(stored.states), raw.head.tags, _encode(raw.head), detail,
+        len(stored.states), raw.head.tags + raw.hidden_tags, _encode(raw.head), detail,
     )  # fmt: skip
 
 

@@ -4,8 +4,17 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from depalma.master.state.queries.job_matches import WILDCARD, JobQuery
+from depalma.master.state.queries.job_matches import WILDCARD, JobQuery, graph_keys, parent_task
+from depalma.model.jobs import JobSpec
 from depalma.model.text.names import spellings
+
+#: A job's graph and its parent are rows of the table of tags, which no view shows. So the file's format stays.
+_OF_GRAPH, _OF_PARENT = "\1graph ", "\1parent "
+
+
+def hidden_tags(spec: JobSpec) -> tuple[str, ...]:
+    """Returns the further rows that a job has in the table of tags."""
+    return (*(_OF_GRAPH + key for key in graph_keys(spec)), *([_OF_PARENT + parent_task(spec)] if spec.parent else ()))
 
 
 class SqlCondition(Struct, frozen=True):
@@ -25,6 +34,13 @@ def conditions(wanted: JobQuery) -> list[SqlCondition]:
         names = [_name(name) for name in spellings(wanted.name)]
         either = SqlCondition(f"({' OR '.join(one.sql for one in names)})", sum((one.values for one in names), ()))
         found.append(names[0] if len(names) == 1 else either)
+    if wanted.graph is not None:
+        tag = any_spelling("tag", _OF_GRAPH + wanted.graph)
+        found.append(SqlCondition(f"id IN (SELECT job FROM tags WHERE {tag.sql})", tag.values))
+    if wanted.parent is not None:
+        pattern, has = (wanted.parent, "EXISTS") if wanted.parent else ("*", "NOT EXISTS")
+        sql = f"{has} (SELECT 1 FROM tags INDEXED BY tags_job WHERE job = jobs.id AND tag GLOB ?)"
+        found.append(SqlCondition(sql, (_OF_PARENT + pattern,)))
     if wanted.states:
         marks = ", ".join("?" * len(wanted.states))
         found.append(SqlCondition(f"state IN ({marks})", tuple(sorted(wanted.states)), "jobs_state"))

@@ -247,6 +247,7 @@ class WhyWaiting(Struct, frozen=True, kw_only=True):
     warnings: tuple[str, ...] = ()  #: of its tasks, such as a checkpoint that cannot be committed
     refusal: str = ""  #: why the caller could not apply the what-if changes with `set`; empty if they could
     reuses: bool = False  #: the job has `reuse`, and `/explain` says which of its tasks run
+    causes: list[JobView] = []  #: the first earlier jobs whose failures have cancelled it or its tasks
 
 
 class QueuePage(Struct, frozen=True):

@@ -7,6 +7,8 @@ import re
 from collections.abc import Sequence
 from itertools import pairwise
 
+#: Before a name or a job, it means that graph, or the graph of that job.
+GRAPH_PREFIX = "graph:"
 _MAX_CHARACTERS = 200
 #: Programs that run a script which is among their arguments.
 _LAUNCHERS = (

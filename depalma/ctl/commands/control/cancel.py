@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
 import click
 
@@ -20,15 +19,6 @@ from depalma.ctl.session import CliSession
 _MANY = 10
 
 
-class Targets(ids.TargetType):
-    """A list of jobs, ranges of jobs, and tasks."""
-
-    is_list = True
-
-    def parse(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        return [ids.TARGET.parse(entry, param, ctx) for entry in ids.entries(value)]
-
-
 @command(
     "cancel",
     examples=(
@@ -39,7 +29,7 @@ class Targets(ids.TargetType):
     ),
 )
 @click.option("-y", "--yes", is_flag=True, help=f"Do not ask, even for over {_MANY} jobs, awaited ones or others'.")
-@click.argument("jobs", nargs=-1, required=True, type=Targets(), metavar="JOB[.TASK]…")
+@click.argument("jobs", nargs=-1, required=True, type=ids.TargetsType("change"), metavar="JOB[.TASK]…")
 @click.pass_obj
 def cancel(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -> None:
     """Cancel jobs or single tasks.

@@ -19,7 +19,8 @@ from depalma.ctl.render.text_format import clean, count, listed
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.flags import OPTION_GROUPS, ExtraSeconds, change_options, given_values, main_change_options
 
-_JOBS = click.argument("jobs", nargs=-1, required=True, type=ids.JOBS, metavar="JOB…")
+_jobs = partial(click.argument, "jobs", nargs=-1, required=True, metavar="JOB…")
+_JOBS = _jobs(type=ids.JobsType("change"))
 
 
 def _changes(session: CliSession, jobs: tuple[list[str], ...], options: Mapping[str, Any]) -> dict[str, Any] | None:
@@ -95,20 +96,26 @@ def resume(session: CliSession, jobs: tuple[list[str], ...], yes: bool) -> None:
 )
 @change_options()
 @YES
-@_JOBS
+@_jobs(type=ids.JobsType("retry"))
 @click.pass_obj
 def retry(session: CliSession, /, jobs: tuple[list[str], ...], yes: bool, **options: Any) -> None:
     """Run the failed tasks of jobs again, with changes as for `set` if you give options.
 
     Of a cancelled job, all tasks run again that had not succeeded. The job keeps its id. Jobs that were cancelled
-    because this one failed wait for it again. To repeat a whole job, use `submit --like JOB`.
+    because this one failed wait for it again; naming one of them, or their graph, retries the job that failed. To
+    repeat a whole job, use `submit --like JOB`.
 
     A job keeps its old project and inputs. To take your edits, use `submit --like JOB` with --project or --input.
     """
+    from depalma.client.jobs.named_jobs import step_of
     from depalma.client.jobs.outdated_inputs import notes_on_inputs
     from depalma.client.jobs.outdated_projects import notes_on_edits
 
     fields = {"changes": _changes(session, jobs, options), "cancelled": True}
+    for graph in (one for one in jobs if isinstance(one, ids.Graph)):
+        chosen = set(graph)
+        steps = listed((step_of(job) for job in graph.steps if str(job["id"]) in chosen), limit=10)
+        session.narrate(clean(f"the retry of {graph.name} begins at: {steps}"))
     retried = _control(session, "retry", jobs, "retried", fields, yes=yes)
     for note in (*session.run(notes_on_edits(retried)), *session.run(notes_on_inputs(retried))):
         session.warn(clean(note))
@@ -131,7 +138,7 @@ def retry(session: CliSession, /, jobs: tuple[list[str], ...], yes: bool, **opti
 @click.option("--tag", "tags", multiple=True, metavar="TAG", help="Replace the tags. May be repeated.")
 @click.option("--no-tags", is_flag=True, help="Remove all tags.")
 @click.option("--no-keep", is_flag=True, help="Take back --keep.")
-@_JOBS
+@_jobs(type=ids.JobsType("set"))
 @click.pass_obj
 def set_command(
     session: CliSession,
@@ -187,6 +194,9 @@ def _control(
         show_value(session, {"changed": changed, "unchanged": unchanged}, [], key="changed")
         return changed
     show_ids(session, changed)
+    if causes := answer.get("causes"):
+        session.narrate(f"the cause was a failure in {_named(causes)}, so the retry begins there")
+        numbers = causes
     dependents = sorted(set(changed) - set(numbers))
     if changed:
         also = f", with the dependent {_named(dependents)}" if dependents else ""

@@ -11,8 +11,8 @@ from depalma.client.connecting.login import login_name
 from depalma.client.routes import job_control
 from depalma.client.routes import jobs as job_routes
 from depalma.client.routes import users as user_routes
+from depalma.ctl import ids
 from depalma.ctl.command import command
-from depalma.ctl.commands.control.cancel import Targets
 from depalma.ctl.failures import REFUSED, Failure
 from depalma.ctl.questions import confirmed
 from depalma.ctl.render.output import show_ids, show_value
@@ -23,7 +23,7 @@ from depalma.model.text.id_lists import split_ids
 _CONTENTS = "the files, results and checkpoints"
 
 
-class _Selection(Targets):
+class _Selection(ids.TargetsType):
     """A list of jobs, each with whether it is named itself, and not only by a range."""
 
     def parse(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> Any:
@@ -40,9 +40,9 @@ class _Selection(Targets):
 def rm(session: CliSession, jobs: tuple[list[tuple[str, bool]], ...], yes: bool) -> None:
     """Free the files, results and checkpoints of ended jobs.
 
-    Their inputs go too, so they cannot be retried or copied. Their records and what they printed stay. A range spares
-    kept jobs and those that they have read; to remove such a job, name it. If any other job has not ended, or an
-    unfinished job needs it, nothing is removed. `usage --users` lists the largest jobs.
+    Their inputs go too, so they cannot be retried or copied. Their records and what they printed stay. A range or a
+    graph's name spares kept jobs and those that they have read; to remove such a job, name it. If any other job has not
+    ended, or an unfinished job needs it, nothing is removed. `usage --users` lists the largest jobs.
     """
     given = [(int(job), is_named) for argument in jobs for job, is_named in argument]
     named = [job for job, is_named in given if is_named]

@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from depalma.client.jobs.named_jobs import not_one_job, step_of
 from depalma.client.routes import job_reports
 from depalma.client.routes import jobs as job_routes
 from depalma.ctl import failures, ids
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson, TaskViewJson
 
 
+_Show = Callable[[Sequence[Mapping[str, str]]], None]
 _SAVED_COLUMNS: Sequence[Column[Mapping[str, str]]] = (
     Column("TASK", lambda row: row["task"]),
     Column("DIRECTORY", lambda row: row["folder"]),
@@ -58,11 +61,11 @@ _SAVED_COLUMNS: Sequence[Column[Mapping[str, str]]] = (
 @click.option("--code", is_flag=True, help="Get the code that ran, with its lock, into --output DIR or code-JOB.")
 @click.option("--force", is_flag=True, help="Replace files of the same names in the directory.")
 @click.option("--raw", is_flag=True, help="Write the pickled value of one task as it is.")
-@click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
+@click.argument("target", type=ids.TARGET_OR_GRAPH, metavar="JOB[.TASK]")
 @click.pass_obj
 def result(
     session: CliSession,
-    target: ids.Target,
+    target: ids.Target | ids.Graph,
     raw: bool,
     folder: str | None,
     merge: bool,
@@ -80,11 +83,19 @@ def result(
     task gives its files as they are now. Only --force replaces files. If the job has ended and some of its tasks have
     not succeeded, the files are saved, and the exit code is 1.
 
+    Of a graph, the files of each step go to DIR/STEP.
+
     Without it, the value of each task is printed on a line: its repr, or with -o json as JSON if it can be.
 
     Unpickling runs code that the result names: ask only for results of jobs that you trust. Modules are looked for
     in the current directory too.
     """
+    if isinstance(target, ids.Graph):
+        if folder is None or raw or attempt or checkpoint or checkpoint_version or code:
+            raise click.UsageError(f"{not_one_job(target.name, target.steps)}. --output DIR saves the files of all")
+        directory = Path(checked_output(folder))
+        _get_steps(session, target.steps, directory, merge=merge, everything=everything, force=force)
+        return
     job, index = target
     number = ids.job_id(session, job)
     if merge and (folder is None or index is not None or attempt or checkpoint or checkpoint_version or code or raw):
@@ -102,12 +113,15 @@ def result(
         fetch_checkpoints(session, number, index, Path(checked_output(folder or name)), checkpoint_version, force=force)
         return
     if merge and folder is not None:
-        _merge_files(session, number, Path(checked_output(folder)), everything=everything, force=force)
+        directory = Path(checked_output(folder))
+        show = partial(_print_saved, session, directory)
+        _merge_files(session, number, directory, show, everything=everything, force=force)
         return
     if folder is not None:
-        _get_files(
-            session, number, index, Path(checked_output(folder)), everything=everything, attempt=attempt, force=force
-        )
+        directory = Path(checked_output(folder))
+        show = partial(_print_saved, session, directory)
+        if not _get_files(session, number, index, directory, show, everything=everything, attempt=attempt, force=force):
+            sys.exit(failures.FAILED)
         return
     if everything or attempt:
         raise click.UsageError("--all and --attempt are about files: add --output DIR")
@@ -134,20 +148,53 @@ def result(
         sys.exit(failures.FAILED)
 
 
+def _get_steps(
+    session: CliSession, steps: Sequence[JobViewJson], top: Path, *, merge: bool, everything: bool, force: bool
+) -> None:
+    """Downloads the files of each step into its directory. If some are missing, it saves the rest and exits with 1."""
+    from depalma.common.files.names import path_problem
+
+    rows, is_complete, in_graph = list[Mapping[str, str]](), True, {job["id"] for job in steps}
+    for job in steps:
+        step, number = step_of(job), job["id"]
+        try:
+            if problem := path_problem(step):
+                raise failures.Failure(f"its name is {problem}; use: depalmactl result {number} --output DIR")
+            if job["removed"]:
+                raise failures.Failure(f"the files of job {number} were removed")
+            if merge:
+                _merge_files(session, number, top / step, rows.extend, everything=everything, force=force)
+            else:
+                is_complete &= _get_files(
+                    session, number, None, top / step, rows.extend, everything=everything, attempt=None, force=force
+                )
+        except (failures.Failure, Rejected) as error:
+            if error.code != "no_outputs" or not (job["state"] == "succeeded" or job["cancelled_for"] in in_graph):
+                click.echo(clean(f"error: {step}: {error}"), err=True)
+                is_complete = False
+    if is_complete and not rows:
+        raise failures.Failure("no step of this graph has output files", code="no_outputs")
+    if rows:
+        _print_saved(session, top, rows)
+    if not is_complete:
+        sys.exit(failures.FAILED)
+
+
 def _get_files(
     session: CliSession,
     job: int,
     index: int | None,
     directory: Path,
+    show: _Show,
     *,
     everything: bool,
     attempt: int | None,
     force: bool,
-) -> None:
-    """Downloads the files of one task, or of all tasks of a job, into `directory`, and prints where they are.
+) -> bool:
+    """Downloads the files of one task, or of all tasks of a job, into `directory`, and shows where they are.
 
-    If the host of one of several tasks is out of reach or lacks files, the rest is still saved. The process then exits
-    with 1, unless that task is a rank which has left the outputs to another one.
+    If the host of one of several tasks is out of reach or lacks files, the rest is still saved. The result is then
+    False, unless that task is a rank which has left the outputs to another one.
 
     Errors: Failure if there are no files, or if they cannot be unpacked; Rejected if a whole job has holes.
     """
@@ -211,14 +258,13 @@ def _get_files(
         if view["state"] == "running":
             why = "it is running, and has written none into a scratch directory so far"
         raise failures.Failure(f"{where} has no output files: {why}; see: depalmactl show {job}", code="no_outputs")
-    _print_saved(session, rows, directory)
+    show(rows)
     if index is None and attempt is None:
         result_files.check_whole(view, directory)
-    if not is_complete:
-        sys.exit(failures.FAILED)
+    return is_complete
 
 
-def _merge_files(session: CliSession, job: int, directory: Path, *, everything: bool, force: bool) -> None:
+def _merge_files(session: CliSession, job: int, directory: Path, show: _Show, *, everything: bool, force: bool) -> None:
     """Downloads the files of a job's succeeded tasks into `directory` itself. Errors: Failure, Rejected."""
     from depalma.client.transfers.result_files import check_whole, fetch_merged
     from depalma.errors import ArchiveError
@@ -234,7 +280,7 @@ def _merge_files(session: CliSession, job: int, directory: Path, *, everything: 
         )
     except (ArchiveError, OSError) as error:
         raise failures.Failure(str(error), code="not_unpacked") from error
-    _print_saved(session, [{"task": task, "folder": str(directory)} for task in tasks], directory)
+    show([{"task": task, "folder": str(directory)} for task in tasks])
     check_whole(view, directory)
 
 
@@ -248,7 +294,7 @@ def _job_with_files(session: CliSession, job: int) -> JobViewJson:
     return view
 
 
-def _print_saved(session: CliSession, rows: Sequence[Mapping[str, str]], directory: Path) -> None:
+def _print_saved(session: CliSession, directory: Path, rows: Sequence[Mapping[str, str]]) -> None:
     if is_read_at_terminal(session):
         whose = f"task {rows[0]['task']}" if len(rows) == 1 else count(len(rows), "task")
         session.narrate(clean(f"saved the files of {whose} in {directory}"))

@@ -29,7 +29,19 @@ if TYPE_CHECKING:
 _WATCH_PAUSE_S = 0.25
 #: How far the list of jobs looks back by default.
 _RECENT_S = 3600
-_WATCH_OPTIONS = ("--me", "--failed", "--state", "--since", "--until", "--all", "--user", "--name", "--tag", "--limit")
+_WATCH_OPTIONS = (
+    "--me",
+    "--failed",
+    "--state",
+    "--since",
+    "--until",
+    "--all",
+    "--user",
+    "--name",
+    "--tag",
+    "--graph",
+    "--limit",
+)
 #: What other tools call our states.
 _OTHER_STATES = {"pending": ",".join(WAITING_STATES), "completed": "succeeded", "timeout": "timed_out"}
 
@@ -61,7 +73,7 @@ def _states(text: str) -> str:
     option_groups={
         "Which jobs": (
             "--me", "--failed", "--waiting", "--state", "--since", "--until", "--all",
-            "--user", "--name", "--tag", "--group", "--host",
+            "--user", "--name", "--tag", "--graph", "--group", "--host",
         ),
         "What to do with them": ("--sort", "--limit", "--watch", "--do", "--yes"),
     },
@@ -91,6 +103,7 @@ def _states(text: str) -> str:
 @click.option("-u", "--user", metavar="USER", help="List only the jobs of this user.")
 @click.option("--name", metavar="NAME", help="List only jobs with this name. It may contain * and ?.")
 @click.option("--tag", metavar="TAG", help="List only jobs with this tag.")
+@click.option("--graph", metavar="NAME", help="List only the steps of graphs with this name, or this first job.")
 @search.GROUP
 @search.HOST
 @search.SORT
@@ -138,7 +151,7 @@ def _filters(session: CliSession, given: Mapping[str, Any]) -> dict[str, Any]:
 
     Errors: click.UsageError.
     """
-    filters = {name: given[name] for name in ("state", "tag", "name", "user", "since", "until")}
+    filters = {name: given[name] for name in ("state", "tag", "name", "graph", "user", "since", "until")}
     if given["failed"]:
         if given["state"]:
             raise click.UsageError("give either --failed or --state")
@@ -160,7 +173,7 @@ def _own_name(session: CliSession) -> str:
 
 def _search_query(filters: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the query for a search in which the filters mean what they mean for the list of jobs."""
-    query = {name: filters[name] for name in ("state", "tag", "name", "user", "until")}
+    query = {name: filters[name] for name in ("state", "tag", "name", "graph", "user", "until")}
     query |= {name: given[name] for name in ("group", "host", "sort")}
     query["q"] = " ".join(given["words"]) if given["words"] else None
     query["archive"] = bool(filters["all"]) or filters["since"] is not None

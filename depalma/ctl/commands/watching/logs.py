@@ -5,12 +5,13 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from itertools import batched
+from itertools import batched, chain
 from typing import TYPE_CHECKING
 
 import click
 
 from depalma.client.api_call import ApiCall
+from depalma.client.jobs.named_jobs import step_of
 from depalma.client.output.task_output import BOTH, INCOMPLETE, AttemptOutput, Line, Search, WholeOutput
 from depalma.client.routes import job_output
 from depalma.client.routes import jobs as job_routes
@@ -51,11 +52,11 @@ _LINES_AT_ONCE = 1_000
 @click.option("--stderr", is_flag=True, help="Print only stderr.")
 @click.option("--both", is_flag=True, help="Print both streams, also into a pipe or a file.")
 @click.option("--attempt", type=Whole(1), metavar="N", help="Print this attempt (default: the latest).")
-@click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
+@click.argument("target", type=ids.TARGET_OR_GRAPH, metavar="JOB[.TASK]")
 @click.pass_obj
 def logs(
     session: CliSession,
-    target: ids.Target,
+    target: ids.Target | ids.Graph,
     follow: bool,
     last: int | None,
     text: str | None,
@@ -65,7 +66,7 @@ def logs(
     both: bool,
     attempt: int | None,
 ) -> None:
-    """Print the output of a job, one task after the other.
+    """Print the output of a job or a graph, one task after the other.
 
     A terminal gets stdout and stderr together. A pipe or a file gets stdout. If a part of the output is no
     longer kept, the rest is printed, and the exit code is 1.
@@ -106,10 +107,11 @@ def _search(text: str, match_case: bool) -> Search:
 class _JobOutput:
     """Prints one stream of a job or of a task, and remembers what it could not print."""
 
-    def __init__(self, session: CliSession, target: ids.Target, stream: str, attempt: int | None) -> None:
+    def __init__(self, session: CliSession, target: ids.Target | ids.Graph, stream: str, attempt: int | None) -> None:
         self._session = session
-        self._job = ids.job_id(session, target[0])
-        self._index = target[1]
+        self._steps = target.steps if isinstance(target, ids.Graph) else []
+        #: Of a graph, the job that is being read.
+        self._job, self._index = (0, None) if isinstance(target, ids.Graph) else (int(target[0]), target[1])
         self._stream = stream
         self._attempt = attempt
         self._has_printed = False
@@ -123,13 +125,24 @@ class _JobOutput:
         self._gaps: dict[str, str] = {}
 
     def _has_several_tasks(self) -> bool:
+        if self._steps:
+            return True
         return self._index is None and self._session.run(job_routes.job(self._job))["tasks"]["total"] > 1
+
+    def _jobs(self) -> Iterator[int]:
+        """Yields the job, or each job of the graph after naming its step on stderr."""
+        if not self._steps:
+            yield self._job
+        for job in self._steps:
+            self._job = job["id"]
+            self._session.narrate(clean(f"==> {step_of(job)} (job {self._job}) <=="))
+            yield self._job
 
     def follow(self, last: int | None, search: Search | None) -> None:
         """Prints the output of one task after the other as it is written, until the last task has ended."""
         if self._attempt:
             raise click.UsageError("-f always follows the latest attempt: leave out -f or --attempt")
-        for task in ids.tasks(self._session, self._job, self._index):
+        for task in (task for job in self._jobs() for task in ids.tasks(self._session, job, self._index)):
             if not task["attempt"] and self._first_readable is None:
                 say_why_it_waits(self._session, self._job)
             self._first_readable = self._first_readable or task["id"]
@@ -209,8 +222,9 @@ class _JobOutput:
 
     def _started_tasks(self) -> Iterator[tuple[str, AttemptOutput]]:
         """Yields the id and the output of each task that has started, and notes the others for `report_missing`."""
-        tasks, stream = ids.tasks(self._session, self._job, self._index), self._stream
-        for task, contents in with_contents(self._session, tasks, "output"):
+        session, stream = self._session, self._stream
+        by_job = (with_contents(session, ids.tasks(session, job, self._index), "output") for job in self._jobs())
+        for task, contents in chain.from_iterable(by_job):
             if task["attempt"]:
                 attempt = self._attempt or task["attempt"]
                 if stream in contents and attempt == task["attempt"]:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from depalma.client.routes import jobs as job_routes
-from depalma.ctl import ids
+from depalma.ctl import graphs, ids
 from depalma.ctl.command import command
 from depalma.ctl.commands.watching.search import show_queue
 from depalma.ctl.option_values import DURATION, GPUS, MEMORY, MOMENT, Number, Whole
@@ -40,13 +40,17 @@ _IN_THE_WAY_ROWS = 5
 @click.option("--priority", type=int, metavar="N", help="Try with this priority.")
 @click.option("--timeout", "timeout_s", type=DURATION, metavar="TIME", help="Try with this time limit.")
 @click.option("--at", "start_at", type=MOMENT, help="Try with this earliest start.")
-@click.argument("target", type=ids.TARGET, required=False, metavar="[JOB[.TASK]]")
+@click.argument("target", type=ids.TARGET_OR_GRAPH, required=False, metavar="[JOB[.TASK]]")
 @click.pass_obj
-def why(session: CliSession, /, target: ids.Target | None, verbose: bool, **what_if: Any) -> None:
+def why(session: CliSession, /, target: ids.Target | ids.Graph | None, verbose: bool, **what_if: Any) -> None:
     """Say why a job or a task waits, or why it ended as it did. Without a job, list the queue.
+
+    Of a graph, or of a job that an earlier one has cancelled, it explains the step that failed.
 
     The options that try something change nothing. To apply them, give them to `set`.
     """
+    if isinstance(target, ids.Graph):
+        target = str(graphs.telling_step(session, target.steps)), None
     job, task = target or (None, None)
     if (job is None or task is not None) and any(value is not None for value in what_if.values()):
         raise click.UsageError("name a whole job to try these options with, such as: why 42 --memory 8G")
@@ -57,6 +61,10 @@ def why(session: CliSession, /, target: ids.Target | None, verbose: bool, **what
     else:
         found = session.run(job_routes.why_waiting(job, what_if))
         is_prose = not session.structured and session.output != "name"
+        if is_prose and (causes := found["causes"]) and not found["waiting"] and not found["what_if"]:
+            click.echo(f"Job {job} was cancelled, or tasks of it were, because {graphs.failures_text(causes)}.\n")
+            job = str(causes[0]["id"])
+            found = session.run(job_routes.why_waiting(job))
         if is_prose:
             click.echo(("With these changes: " if found["what_if"] else "") + _verdict(found))
         explained = (

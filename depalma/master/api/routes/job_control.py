@@ -32,6 +32,7 @@ from depalma.master.state.commands import (
 from depalma.master.state.commands.base import no_such_job
 from depalma.master.state.handlers.job_changes import was_cancelled
 from depalma.master.state.handlers.job_control import lives, retry_problem
+from depalma.master.state.queries.dependent_jobs import failed_before
 from depalma.master.state.queries.never_starts import never_warnings
 from depalma.master.state.snapshot.new_cluster import was_submitted
 from depalma.model import JobSpec
@@ -81,6 +82,7 @@ class JobsChanged(Struct, frozen=True, omit_defaults=True):
     function_jobs: list[FunctionJob] = []  #: of a retry: those among the changed jobs that call a function
     not_done: list[str] = []  #: why the other jobs that were named have not changed
     storing: list[int] = []  #: of `keep`: their files are still being stored; ask to keep them again until none is left
+    causes: list[int] = []  #: of a retry: the failed jobs that were retried in place of named ones
 
 
 class JobsCancelled(Struct, frozen=True, omit_defaults=True):
@@ -131,9 +133,14 @@ async def retry(api: Api, request: web.Request) -> web.StreamResponse:
 
     A job that is still being cancelled is awaited briefly.
 
-    A cancelled job is refused (`job_cancelled`) unless `cancelled` is true.
+    A cancelled job is refused (`job_cancelled`) unless `cancelled` is true. If failures of earlier jobs have cancelled
+    it, these are then retried in its place, and it waits for them again.
     """
     wanted: JobsToRetry = checked(await api.parsed(request, _RETRY))
+    named = [job for job in map(api.state.jobs.get, wanted.jobs) if job and api.caller.may_control(job)]
+    causes, revived = await in_slices(failed_before(api.state, named if wanted.cancelled else [], of_same_user=True))
+    causes = sorted(set(causes).difference(wanted.jobs))
+    wanted = replace(wanted, jobs=(*causes, *(job for job in wanted.jobs if job not in revived)))
     _check_keeping(api, wanted)
     jobs = [api.state.jobs[job] for job in wanted.jobs if job in api.state.jobs]
     cancelled = [job for job in jobs if wanted.cancelled and was_cancelled(job)]
@@ -143,7 +150,7 @@ async def retry(api: Api, request: web.Request) -> web.StreamResponse:
     )
     changes = _as_stored(api, wanted.changes)
     command = RetryJobs(idempotency_key(request), wanted.jobs, now(), wanted.by, changes, cancelled=bool(cancelled))
-    return await _done(api, request, "retry", command)
+    return await _done(api, request, "retry", command, causes)
 
 
 def _running_again(api: Api, asked: Sequence[int], changed: Sequence[int]) -> list[int]:
@@ -235,7 +242,9 @@ def checked[T: (JobsToControl, JobsToSuspend, JobsToSet, JobsToRetry)](wanted: T
     return wanted
 
 
-async def _done(api: Api, request: web.Request, action: str, command: _Command) -> web.StreamResponse:
+async def _done(
+    api: Api, request: web.Request, action: str, command: _Command, causes: Sequence[int] = ()
+) -> web.StreamResponse:
     """Commits a log command on jobs. Replies with those that changed, why others did not, and any warnings."""
     if (answer := await previewed(api, request, lambda: _preview(api, action, command), action)) is not None:
         return answer
@@ -243,7 +252,7 @@ async def _done(api: Api, request: web.Request, action: str, command: _Command) 
     done = await _outcome(api, action, command, applied)
     if action == "cancel":
         return api.reply(request, JobsCancelled(done.changed, done.not_done), version=applied.version)
-    return api.reply(request, done, version=applied.version)
+    return api.reply(request, replace(done, causes=[*causes]), version=applied.version)
 
 
 async def _outcome(api: Api, action: str, command: _Command, applied: Applied) -> JobsChanged:

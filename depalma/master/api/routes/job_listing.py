@@ -43,13 +43,15 @@ async def jobs(api: Api, request: web.Request) -> web.StreamResponse:
     `state` takes several states with commas, and `name` the wildcards `*`, `?` and `[…]`. `since` keeps the jobs that
     ended then or later or are unfinished, and `until` those submitted before. Pass the answer's `next` as `before`
     until it is null; a page may be empty without being the last.
+
+    `graph` keeps the steps of all graphs of a name, or of the one whose first job has this id.
     """
     limit = query_integer(request, "limit", 100, least=1, most=MAX_PAGE)
     before = query_integer(request, "before", MAX_INTEGER)
     since, until = query_moment(request, "since"), query_moment(request, "until")
     with_archive = query_flag(request, "all") or since is not None
     wanted = _wanted(request, ended_since=since if with_archive else now() - RECENT_S, submitted_before=until)
-    live = await _live(api, wanted, before, limit + 1, lambda job: job_view(api.state, job, api.caller.quotes(job)))
+    live = await live_jobs(api, wanted, before, limit + 1, lambda job: job_view(api.state, job, api.caller.quotes(job)))
     version = api.state.version
     if not with_archive:
         last = live[limit - 1].id if len(live) > limit else None
@@ -84,7 +86,7 @@ async def accounting(api: Api, request: web.Request) -> web.StreamResponse:
     else:
         last = 1e12
     wanted = _wanted(request, ended_since=since, ended_before=last)
-    live = [await _use(job) for job in await _live(api, wanted, before, limit + 1, lambda job: job)]
+    live = [await _use(job) for job in await live_jobs(api, wanted, before, limit + 1, lambda job: job)]
     archive = api.services.archive
     try:
         archived, looked_to = await archive.uses(wanted, before, limit + 1)
@@ -112,7 +114,7 @@ def _merged[T](
     return rows, low or None
 
 
-async def _live[T](api: Api, wanted: JobQuery, before: int, limit: int, show: Callable[[Job], T]) -> list[T]:
+async def live_jobs[T](api: Api, wanted: JobQuery, before: int, limit: int, show: Callable[[Job], T]) -> list[T]:
     """Returns up to `limit` matching jobs of the state with ids below `before`, newest first, converted by `show`."""
     is_long = len(wanted.name or "") > _SHORT_PATTERN
     fits = await api.in_thread(wanted.predicate) if is_long else wanted.predicate()
@@ -153,12 +155,14 @@ def _wanted(request: web.Request, **times: float | None) -> JobQuery:
         tag=query.get("tag"),
         user=query.get("user"),
         name=query.get("name"),
+        graph=query.get("graph"),
+        parent=None,
         **times,
     )
 
 
-_LIST_QUERY = frozenset({"state", "tag", "name", "user", "all", "since", "until", "limit", "before"}) | READ_QUERY
-_USE_QUERY = frozenset({"tag", "name", "user", "state", "since", "until", "unfinished", "limit", "before"}) | READ_QUERY
+_FILTERS = frozenset({"state", "tag", "name", "graph", "user", "since", "until", "limit", "before"}) | READ_QUERY
+_LIST_QUERY, _USE_QUERY = _FILTERS | {"all"}, _FILTERS | {"unfinished"}
 
 ROUTES = (
     Route("GET", "/v1/jobs", Permission.VIEW, jobs, Mode.READ, "List jobs, newest first", query=_LIST_QUERY,

@@ -27,7 +27,7 @@ from depalma.model.api.job_views import JobsFound
 
 _ROW_CHARACTERS = 300
 FIELDS = frozenset(
-    {"q", "state", "user", "tag", "group", "host", "since", "until", "ended_since", "name", "sort", "archive"}
+    {"q", "state", "user", "tag", "group", "host", "since", "until", "ended_since", "name", "graph", "sort", "archive"}
 )
 
 
@@ -54,11 +54,9 @@ def search_of(api: Api, query: Mapping[str, str]) -> JobSearch:
     since, until, ended_since = (
         number_of(query, field, 0.0) if field in query else None for field in ("since", "until", "ended_since")
     )
-    user, tag, name = (text_of(query, field) or None for field in ("user", "tag", "name"))
+    texts = {field: text_of(query, field) or None for field in ("user", "tag", "name", "graph")}
     return JobSearch(
-        query=JobQuery(
-            user=user, tag=tag, name=name, submitted_since=since, submitted_before=until, ended_since=ended_since
-        ),
+        query=replace(JobQuery(submitted_since=since, submitted_before=until, ended_since=ended_since), **texts),
         words=words,
         group=text_of(query, "group"),
         host=text_of(query, "host"),

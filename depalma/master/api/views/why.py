@@ -33,6 +33,7 @@ from depalma.master.state.handlers.job_changes import change_problem
 from depalma.master.state.handlers.validation import spec_problem
 from depalma.master.state.jobs import Job
 from depalma.master.state.queries.deadlocks import deadlock_of
+from depalma.master.state.queries.dependent_jobs import failed_before
 from depalma.master.state.queries.explanation import needs_text
 from depalma.master.state.queries.explanation import why as why_lines
 from depalma.master.state.queries.never_starts import never_warning
@@ -182,6 +183,7 @@ async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
         in_the_way=job_rows(api, verdict.in_the_way),
         job=job.id,
         reuses=job.spec.reuse,
+        causes=job_rows(api, (await in_slices(failed_before(state, [job])))[0][:_AHEAD]),
         state=tried.state(),
         waiting=tried.queued,
         reason="" if job.is_final else waiting_reason(state, tried, quotes) or review.pause_reason(job.id, quotes),

@@ -10,9 +10,10 @@ from msgspec.structs import replace
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.handlers.dependents import cancelled_waiters
 from depalma.master.state.jobs import Job
-from depalma.master.state.queue.dependencies import doomed
+from depalma.master.state.queue.awaited_ends import end_of
+from depalma.master.state.queue.dependencies import doomed, is_met_by
 from depalma.master.state.steps import Steps
-from depalma.master.state.task_states import FAILURES
+from depalma.master.state.task_states import CANCELLED, FAILURES
 
 #: `cut`: it loses those of its tasks that wait for cancelled ones. `freed`: it only waited for the end.
 Fate = Literal["cancelled", "cut", "freed", "revived"]
@@ -47,7 +48,7 @@ def after_cancelling(state: ClusterState, jobs: Sequence[Job]) -> Steps[list[Dep
 def _waiters(state: ClusterState, source: Job, *, is_whole: bool) -> Iterator[tuple[int, Fate]]:
     """Yields the jobs that wait for one which is cancelled, as a whole or in some tasks, each with its fate."""
     index = state.dependents
-    has_failed = any(source.tally[code] for code in FAILURES)  # It then ends as failed, not as cancelled.
+    has_failed = _has_failures(source)  # It then ends as failed, not as cancelled.
     for waiter, one in list(index.whole.get(source.id, {}).items()):
         yield waiter, "freed" if one.when == "any" or (one.when == "fail" and has_failed) else "cancelled"
     for waiter, one in list(index.each.get(source.id, {}).items()):
@@ -74,6 +75,43 @@ def after_retrying(state: ClusterState, jobs: Sequence[Job]) -> Steps[list[Depen
                 found.append(Dependent(job, source, "revived"))
             yield
     return sorted(found, key=lambda one: one.job.id)
+
+
+def failed_before(
+    state: ClusterState, jobs: Sequence[Job], *, of_same_user: bool = False
+) -> Steps[tuple[list[int], set[int]]]:
+    """Returns the jobs whose failures have cancelled these or their tasks, however indirectly, and those so cancelled.
+
+    A job with failures of its own needs no such explanation.
+    """
+    waiters = [job for job in jobs if not _has_failures(job)]
+    waiters_of: dict[int, list[int]] = {job.id: [] for job in waiters}
+    for waiter in waiters:
+        for source in _let_down_by(state, waiter):
+            if not of_same_user or source.spec.user == waiter.spec.user:
+                waiters += [] if source.id in waiters_of else [source]
+                waiters_of.setdefault(source.id, []).append(waiter.id)
+        yield
+    causes = sorted(job.id for job in waiters if _has_failures(job))
+    reached, cancelled = list(causes), set[int]()
+    for number in reached:
+        reached += (new := set(waiters_of[number]) - cancelled)
+        cancelled |= new
+        yield
+    return causes, cancelled.difference(causes)
+
+
+def _let_down_by(state: ClusterState, job: Job) -> Iterator[Job]:
+    """Yields the jobs whose success a cancelled job, or its cancelled tasks, have waited for in vain."""
+    is_whole = job.cancelled_for is not None
+    for one in job.spec.after if is_whole or (job.tally[CANCELLED] and not job.cancelled) else ():
+        source = state.jobs.get(one.job)
+        if source and one.when == "ok" and (is_whole or one.each) and not is_met_by(one, end_of(source, one.task)):
+            yield source
+
+
+def _has_failures(job: Job) -> bool:
+    return any(job.tally[code] for code in FAILURES)
 
 
 def still_doomed(state: ClusterState, job: Job, retried: set[int]) -> str:

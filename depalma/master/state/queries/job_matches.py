@@ -14,6 +14,8 @@ from msgspec import Struct
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.jobs import Job
 from depalma.master.state.queries.views import command_of
+from depalma.model.jobs import JobSpec
+from depalma.model.submission.job_names import is_job_name
 from depalma.model.text.names import spellings
 
 #: The value by which a job is sorted, and its id.
@@ -36,6 +38,18 @@ SORTS: dict[str, Callable[[Job], Any]] = {
 }
 
 
+def graph_keys(spec: JobSpec) -> tuple[str, ...]:
+    """Returns the texts by which a job's graph is found."""
+    if spec.graph is None:
+        return ()
+    return (str(spec.graph.first_job), *filter(is_job_name, [spec.graph.name]))
+
+
+def parent_task(spec: JobSpec) -> str:
+    """Returns the id of the task that has submitted a job; empty if none has."""
+    return f"{spec.parent.job}.{spec.parent.task}" if spec.parent else ""
+
+
 class JobQuery(Struct, frozen=True, kw_only=True):
     """The conditions that the archive can also test in SQL; None and empty match any. Times are in epoch seconds."""
 
@@ -43,6 +57,8 @@ class JobQuery(Struct, frozen=True, kw_only=True):
     tag: str | None = None
     user: str | None = None
     name: str | None = None  #: exact, or a pattern with `*`, `?`, `[…]`
+    graph: str | None = None  #: its name, or the id of its first job
+    parent: str | None = None  #: the task that has submitted the job, such as `42.7`; empty = no task has
     submitted_since: float | None = None
     submitted_before: float | None = None
     ended_since: float | None = None  #: ended then or later, or has not ended yet
@@ -63,6 +79,7 @@ class JobQuery(Struct, frozen=True, kw_only=True):
         states, has_name = self.states, self.name_test()
         tags = None if self.tag is None else frozenset(spellings(self.tag))
         users = None if self.user is None else spellings(self.user)
+        graphs = None if self.graph is None else frozenset(spellings(self.graph))
 
         def fits(job: Job) -> bool:
             spec, ended = job.spec, job.finished_at
@@ -70,6 +87,8 @@ class JobQuery(Struct, frozen=True, kw_only=True):
                 (tags is None or not tags.isdisjoint(spec.tags))
                 and (users is None or spec.user in users)
                 and has_name(spec.name)
+                and (graphs is None or not graphs.isdisjoint(graph_keys(spec)))
+                and (self.parent is None or parent_task(spec) == self.parent)
                 and (self.submitted_since is None or job.submitted_at >= self.submitted_since)
                 and (self.submitted_before is None or job.submitted_at < self.submitted_before)
                 and (self.ended_since is None or ended is None or ended >= self.ended_since)

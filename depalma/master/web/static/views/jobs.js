@@ -19,7 +19,7 @@ const GROUPS = {
   Succeeded: ["succeeded"],
   Cancelled: statesOf("withdrawn"),
 };
-const FILTERS = ["user", "tag", "group", "host"];
+const FILTERS = ["user", "tag", "graph", "group", "host"];
 const SEARCH = ["q", "state", "ended_since", "until", ...FILTERS];
 
 function Filters({ query, me, states = {} }) {
