@@ -31,7 +31,7 @@ from depalma.client.http.transport import Exchange, Request, Response, SendTo, W
 from depalma.client.jobs import calls
 from depalma.client.jobs import changes as job_changes
 from depalma.client.jobs.handles import TaskOutcome
-from depalma.client.jobs.named_jobs import find_job
+from depalma.client.jobs.named_jobs import find_job, find_steps
 from depalma.client.jobs.task_sequence import TaskSequence
 from depalma.client.methods.cluster import ClusterMethods, CodeVersion, acknowledged, add_code
 from depalma.client.methods.data_sets import DataSetMethods, ValueMethods
@@ -219,9 +219,13 @@ class AsyncClient(
         prepared = await self._with_project(specs.command_job(argv, cwd=cwd, indices=array, options=options))
         return await self._run(add_schedule(name, cron, prepared, zone=zone, catch_up=catch_up, overlap=overlap))
 
-    def graph(self) -> AsyncGraph:
+    def graph(self, name: str = "") -> AsyncGraph:
         """Returns an empty graph: jobs that wait for each other, and are submitted all at once or not at all."""
-        return AsyncGraph(self)
+        return AsyncGraph(self, name)
+
+    async def steps(self, graph: str) -> dict[str, AsyncJobHandle]:
+        """Returns the jobs of a submitted graph by step; see `Client.steps`."""
+        return {step: AsyncJobHandle(self, job) for step, job in (await self._run(find_steps(graph))).items()}
 
     async def _with_project(self, prepared: specs.PreparedJob, *, in_loop: bool = False) -> specs.PreparedJob:
         """Uploads a job's project, image and `hf://` data in a thread, and returns the job that refers to them.
@@ -494,13 +498,13 @@ class AsyncClient(
 class AsyncGraph(JobGraph):
     """A graph of an `AsyncClient`."""
 
-    def __init__(self, client: AsyncClient) -> None:
-        super().__init__()
+    def __init__(self, client: AsyncClient, name: str = "") -> None:
+        super().__init__(name)
         self._client = client
 
     async def submit(self) -> dict[str, AsyncJobHandle]:
         """Submits all jobs, or none; returns a handle for each name. Errors: as `Graph.submit`."""
-        prepared_jobs = await _in_thread(with_projects, self._client._core, resolved(self._jobs))
+        prepared_jobs = await _in_thread(with_projects, self._client._core, resolved(self._jobs, self.name))
         await self._client._await_sources(one for job in prepared_jobs.values() for one in job.pickles)
         ids = await self._client._run(submitting.submit_graph(list(prepared_jobs.values())))
         expect_notices(self._client._core, prepared_jobs.values(), ids)
@@ -511,7 +515,7 @@ class AsyncGraph(JobGraph):
 
     async def dry_run(self) -> dict[str, ReuseForecast]:
         """As `Graph.dry_run`."""
-        prepared_jobs = await _in_thread(with_projects, self._client._core, resolved(self._jobs))
+        prepared_jobs = await _in_thread(with_projects, self._client._core, resolved(self._jobs, self.name))
         await self._client._await_sources(one for job in prepared_jobs.values() for one in job.pickles)
         return await self._client._run(submitting.try_graph(prepared_jobs))
 

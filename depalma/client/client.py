@@ -19,7 +19,7 @@ from depalma.client.http.transport import Request, Response
 from depalma.client.jobs import calls
 from depalma.client.jobs import changes as job_changes
 from depalma.client.jobs.handles import JobHandle
-from depalma.client.jobs.named_jobs import find_job
+from depalma.client.jobs.named_jobs import find_job, find_steps
 from depalma.client.methods.cluster import ClusterMethods, CodeVersion, acknowledged, add_code
 from depalma.client.methods.data_sets import DataSetMethods, ValueMethods
 from depalma.client.methods.hosts import HostMethods
@@ -204,9 +204,13 @@ class Client(
         prepared = self._core.with_project(specs.command_job(argv, cwd=cwd, indices=array, options=options))
         return self._run(add_schedule(name, cron, prepared, zone=zone, catch_up=catch_up, overlap=overlap))
 
-    def graph(self) -> Graph:
+    def graph(self, name: str = "") -> Graph:
         """Returns an empty graph: jobs that wait for each other, and are submitted all at once or not at all."""
-        return Graph(self)
+        return Graph(self, name)
+
+    def steps(self, graph: str) -> dict[str, JobHandle]:
+        """Returns by step the jobs of your newest graph of a name, or of anybody's `"graph:42"`. Errors: Rejected."""
+        return {step: JobHandle(self, job) for step, job in self._run(find_steps(graph)).items()}
 
     def _start(self, prepared: specs.PreparedJob, *, watch: bool) -> JobHandle:
         """Submits a job and returns its handle.
@@ -250,6 +254,7 @@ class Client(
         tag: str | None = None,
         name: str | None = None,
         user: str | None = None,
+        graph: str | int | None = None,
         all: bool = False,
         since: float | None = None,
         until: float | None = None,
@@ -259,11 +264,11 @@ class Client(
         """Returns jobs, newest first: those that are not over or ended within the hour, or all that are kept.
 
         `state` may be several, separated by commas; `name` may contain `*`, `?` and `[…]`. `since`: ended then or
-        later, or not over; `until`: submitted before.
+        later, or not over; `until`: submitted before. `graph`: a graph's name, or the id of its first job.
         """
         params = {
             "state": state, "tag": tag, "name": name, "user": user, "all": all, "since": since, "until": until,
-            "limit": limit, "before": before,
+            "limit": limit, "before": before, "graph": graph,
         }  # fmt: skip
         return self._run(calls.jobs(params))
 

@@ -15,7 +15,7 @@ from depalma.client.connecting.login import login_name
 from depalma.client.decoding import decoded, decoded_rows
 from depalma.client.jobs import calls
 from depalma.client.jobs import changes as job_changes
-from depalma.client.jobs.named_jobs import find_job, find_task
+from depalma.client.jobs.named_jobs import Action, chosen_for, find_graph, find_job, find_jobs, find_task
 from depalma.client.jobs.ranking import fetch_ranking, flat_table
 from depalma.client.options import ChangeOptions
 from depalma.client.output import notebook_display as display
@@ -64,11 +64,17 @@ def ids_of(jobs: Iterable[int | HasId]) -> list[int]:
     return ids
 
 
-def find_ids(jobs: Iterable[int | str | HasId]) -> ApiCall[list[int]]:
-    """Returns the ids of jobs given as ids, handles, names or `last`. Errors: ValueError, Rejected (unknown_job)."""
+def find_ids(jobs: Iterable[int | str | HasId], action: Action | None = None) -> ApiCall[list[int]]:
+    """Returns the ids of jobs given as ids, handles, names or `last`. Errors: ValueError, Rejected (unknown_job).
+
+    With an `action`, a name may be that of a graph.
+    """
     ids = []
     for given in jobs:
-        ids += [(yield from find_job(given))] if isinstance(given, str) else ids_of([given])
+        if isinstance(given, str):
+            ids += (yield from find_jobs(given, action)) if action else [(yield from find_job(given))]
+        else:
+            ids += ids_of([given])
     return ids
 
 
@@ -106,6 +112,9 @@ class JobMethods:
         """
         whole, tasks = [], []
         for given in jobs:
+            if isinstance(given, str) and (steps := (yield from find_graph(given))):
+                whole += chosen_for("change", steps)
+                continue
             job, index = (yield from find_task(given)) if isinstance(given, str) else (ids_of([given])[0], None)
             if index is None:
                 whole.append(job)
@@ -122,12 +131,18 @@ class JobMethods:
     def remove_jobs(self, *jobs: int | str | HasId | range, dry_run: bool = False) -> ApiCall[JobsRemoved]:
         """Frees the inputs, files, results and checkpoints of ended jobs. Their records and their logs stay.
 
-        A `range` of ids spares kept jobs and those that they have read, and the answer lists them as `spared`. With
-        `dry_run` it only says what it would free.
+        A `range` of ids, or a graph's name, spares kept jobs and those that they have read, and the answer lists them
+        as `spared`. With `dry_run` it only says what it would free.
         Errors: Rejected (unknown_job, not_finished, job_needed, not_authorised), and nothing is removed.
         """
-        named = yield from find_ids(job for job in jobs if not isinstance(job, range))
-        in_ranges = [job for given in jobs if isinstance(given, range) for job in given]
+        named, in_ranges = list[int](), list[int]()
+        for given in jobs:
+            if isinstance(given, range):
+                in_ranges += given
+            elif isinstance(given, str) and (steps := (yield from find_graph(given))):
+                in_ranges += chosen_for("read", steps)
+            else:
+                named += yield from find_ids([given])
         return decoded((yield from job_control.remove(named, in_ranges, dry_run=dry_run)), JobsRemoved)
 
     @api_method
@@ -146,7 +161,7 @@ class JobMethods:
             raise bad_option("jobs", jobs, "one or more jobs")
         if limit is not None and (type(limit) is not int or limit < 1):
             raise bad_option("limit", limit, "a number of rows, 1 or more")
-        ranked = yield from fetch_ranking((yield from find_ids(jobs)), sort, limit)
+        ranked = yield from fetch_ranking((yield from find_ids(jobs, "read")), sort, limit)
         for note in ranked.notes:
             logging.getLogger("depalma").warning("%s", note)
         table = flat_table(ranked.tasks)
@@ -167,23 +182,23 @@ class JobMethods:
     @api_method
     def hold(self, *jobs: int | str | HasId) -> ApiCall[list[int]]:
         """Starts no further task of them; returns the ids of those that were not held. Running tasks go on."""
-        return (yield from calls.change("hold", (yield from find_ids(jobs))))
+        return (yield from calls.change("hold", (yield from find_ids(jobs, "change"))))
 
     @api_method
     def release(self, *jobs: int | str | HasId) -> ApiCall[list[int]]:
         """Ends `hold`; returns the ids of those that were held."""
-        return (yield from calls.change("release", (yield from find_ids(jobs))))
+        return (yield from calls.change("release", (yield from find_ids(jobs, "change"))))
 
     @api_method
     def suspend(self, *jobs: int | str | HasId, reason: str = "") -> ApiCall[list[int]]:
         """Stops the processes of their running tasks where they are (SIGSTOP), and starts no further task. Returns the
         ids of those that were not suspended. Suspended time does not count towards a task's time limit."""
-        return (yield from calls.change("suspend", (yield from find_ids(jobs)), {"reason": reason}))
+        return (yield from calls.change("suspend", (yield from find_ids(jobs, "change")), {"reason": reason}))
 
     @api_method
     def resume(self, *jobs: int | str | HasId) -> ApiCall[list[int]]:
         """Ends `suspend`; returns the ids of those that were suspended."""
-        return (yield from calls.change("resume", (yield from find_ids(jobs))))
+        return (yield from calls.change("resume", (yield from find_ids(jobs, "change"))))
 
     @file_method
     def retry(self, *jobs: int | str | HasId, **changes: Unpack[ChangeOptions]) -> ApiCall[list[int]]:
@@ -193,7 +208,7 @@ class JobMethods:
         again or were changed. A handle that has already given results does not give the new ones: use its own `retry`.
         Errors: Rejected (job_cancelled) while the tasks of a cancelled job are still being stopped.
         """
-        return (yield from job_changes.retry(self._core.stream, (yield from find_ids(jobs)), changes))
+        return (yield from job_changes.retry(self._core.stream, (yield from find_ids(jobs, "retry")), changes))
 
     @api_method
     def set_jobs(
@@ -211,7 +226,9 @@ class JobMethods:
         tags = None if tags is None else texts("tags", tags)
         priority = changes.pop("priority", None)  # The route takes it as a field of its own, outside `changes`.
         return (
-            yield from job_changes.change((yield from find_ids(jobs)), changes, priority=priority, name=name, tags=tags)
+            yield from job_changes.change(
+                (yield from find_ids(jobs, "set")), changes, priority=priority, name=name, tags=tags
+            )
         )
 
     @api_method

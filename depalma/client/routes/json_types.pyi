@@ -218,6 +218,7 @@ class ColumnsJson(TypedDict, total=False):
     names: list[str]
     in_rows: bool
     literal_braces: bool
+    mixed: list[int]
 
 class CurrentGpuUseJson(TypedDict, total=False):
     busy_percent: float | None
@@ -275,6 +276,7 @@ class DependencyJson(TypedDict, total=False):
     task: int | None
     job_name: str
     gives_tasks: bool
+    by_name: bool
 
 class DirectoryChoiceJson(TypedDict, total=False):
     is_shared: bool
@@ -830,6 +832,7 @@ class JobSpecJson(TypedDict, total=False):
     reuse: bool
     reads: list[str]
     graph: GraphStepJson | None
+    by: str
 
 class JobUsageJson(TypedDict, total=False):
     cpus: float
@@ -906,6 +909,7 @@ class JobViewJson(TypedDict, total=False):
     readers: list[str]
     awaits_tasks: bool
     graph: GraphStepJson | None
+    cancelled_for: int | None
     actions: list[str]
     asked: AskedJson | None
     advice: list[AdviceJson]
@@ -930,6 +934,7 @@ class JobsChangedJson(TypedDict, total=False):
     function_jobs: list[FunctionJobJson]
     not_done: list[str]
     storing: list[int]
+    causes: list[int]
 
 class JobsFoundJson(TypedDict, total=False):
     total: int
@@ -1095,6 +1100,10 @@ class MomentJson(TypedDict, total=False):
     tasks: list[PastTaskJson]
     marks: list[MarkJson]
     notes: list[str]
+
+class NamedJobJson(TypedDict, total=False):
+    job: int
+    is_graph: bool
 
 class NewTokenJson(TypedDict, total=False):
     name: str
@@ -1776,6 +1785,7 @@ class WhyWaitingJson(TypedDict, total=False):
     warnings: list[str]
     refusal: str
     reuses: bool
+    causes: list[JobViewJson]
 
 class WorkersEndedJson(TypedDict, total=False):
     lines: list[str]

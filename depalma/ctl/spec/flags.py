@@ -35,7 +35,7 @@ _WITH_FLAGS = [option for option in OPTIONS.values() if option.usage]
 #: How the help of every command that submits is divided.
 OPTION_GROUPS = {title: [one.flags[0] for one in _WITH_FLAGS if one.group == name] for name, title in GROUPS.items()}
 OPTION_GROUPS[GROUPS["common"]] += ["--wait", "--like", "--dry-run", "--tty", "--detach", "--pass-stdin"]
-OPTION_GROUPS[GROUPS["when"]] += ["--file"]
+OPTION_GROUPS[GROUPS["when"]] += ["--file", "--param"]
 #: What `-h` says of an option. Each text has to fit one line beside the longest flag.
 _SHORT_TEXTS = {
     "--project": "Run in a snapshot of DIR, with its packages.",

@@ -59,6 +59,7 @@ from depalma.master.api.routes import (
     job_code,
     job_control,
     job_listing,
+    job_names,
     job_removal,
     jobs,
     joining,
@@ -117,6 +118,7 @@ log = logging.getLogger(__name__)
 API_ROUTES: tuple[Route, ...] = (
     *jobs.ROUTES,
     *job_listing.ROUTES,
+    *job_names.ROUTES,
     *archived_jobs.ROUTES,
     *job_code.ROUTES,
     *job_control.ROUTES,

@@ -146,6 +146,7 @@ class JobView(Struct, frozen=True, kw_only=True):
     readers: tuple[str, ...] = ()  #: the users, or `all`, whom its user lets read it
     awaits_tasks: bool = False  #: it is to have a task for each of some files, and one task stands for them all so far
     graph: GraphStep | None = None
+    cancelled_for: int | None = None  #: the job whose end has cancelled it; not kept in lists of the archive
     #: What the caller can do now; only of a job that is shown or found, not waited for: read, retry, hold, release,
     #: suspend, resume, cancel, set, raise_priority, again, again_task, prune_task, readers, keep, remove.
     actions: tuple[str, ...] = ()

@@ -129,7 +129,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         everybody="id name user kind state priority tags group submitted_at started_at finished_at code_index tasks "
         "exit_code reason open archived removed submitted_by never_starts progress paused_s paused_since asked uses "
         "time_left_s verdict after dependents kept_on_hosts lifetimes waits_for_storage "
-        "is_cancelled starts_at readers awaits_tasks graph actions",
+        "is_cancelled starts_at readers awaits_tasks graph cancelled_for actions",
         readers="command command_line failure cause advice checkpoint warnings warned_tasks",
     ),
     Asked: _seen_by(
@@ -150,7 +150,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     StoredItem: _seen_by(everybody="kind id size_bytes command is_active is_kept shared_bytes shared_with"),
     WhyWaiting: _seen_by(
         everybody="job state waiting reason needs asked what_if obstacles ahead_total ahead position starting "
-        "starts_about forecast outages verdict never_starts in_the_way refusal reuses",
+        "starts_about forecast outages verdict never_starts in_the_way refusal reuses causes",
         readers="warnings",
     ),
     Obstacle: _seen_by(everybody="id text count hosts"),

@@ -250,6 +250,24 @@ def filled(text: str, row: Row, number: int, headings: Sequence[str] = ()) -> st
     return REPLACEMENT.sub(lambda match: " ".join(_values(match, row, number).values()), text)
 
 
+def with_constants(line: str, place: re.Pattern[str], value_of: Callable[[re.Match[str]], str]) -> str:
+    """Returns a shell line with a value at each place, as one word that is never code. Errors: TemplateError.
+
+    A plain value is written out. Any other is assigned to a variable first, in a form that has no replacement string.
+    """
+    shell, position, pieces, variables = _ShellText(), 0, list[str](), dict[str, str]()
+    for match in place.finditer(line):
+        before, position, value = shell.before_value(line[position : match.start()]), match.end(), value_of(match)
+        quote, may_join = shell.quote, shell.is_in_document or re.search(r"(\$\w+|\\)\Z", before)
+        if re.fullmatch(r"[\w@%+=:,./-]+", value) and not may_join:
+            pieces += before, value if quote else f"'{value}'"
+        else:
+            name = variables.setdefault(value, f"_value{len(variables) + 1}")
+            pieces += before, _reference([name], _Place(before, match, quote))
+    assignments = "".join(f"{name}={shlex.quote(value)}; " for value, name in variables.items())
+    return assignments.replace("{", "{''") + "".join(pieces) + line[position:]
+
+
 def _values(match: re.Match[str], row: Row, number: int) -> dict[str, str]:
     """Returns the values of a replacement string for a row, by the names of their shell variables.
 

@@ -16,8 +16,9 @@ from depalma.client.methods.hosts import HostMethods
 from depalma.client.methods.jobs import JobMethods, ids_of
 from depalma.client.methods.webhooks import WebhookMethods
 from depalma.client.submission import specs
-from depalma.client.submission.graphs import GraphError, specs_of
+from depalma.client.submission.graphs import GraphError
 from depalma.errors import ConfigError
+from tests.unit.graph_files import specs_of
 
 #: option, its value in YAML, what the refusal says besides the option's name
 BAD = [
@@ -78,10 +79,7 @@ BAD = [
     ("name", "3", "3 given"),
     ("user", "[]", "[] given"),
     ("comand", "1", "unknown option 'comand'; did you mean 'command'"),
-    ("xyz", "1", "unknown option 'xyz'; allowed: after, "),
-    ("xyz", "1", " arguments, array, "),
-    ("xyz", "1", " command, "),
-    ("xyz", "1", " cwd, "),
+    ("xyz", "1", "unknown option 'xyz'; the keys are the options in"),
 ]
 
 
@@ -102,7 +100,7 @@ def test_in_a_file_of_jobs(option: str, text: str, words: str) -> None:
         (None, "NoneType given; allowed: jobs, with a job under each name"),
         ([], "list given"),
         ({}, "nothing given"),
-        ({"jobs": {}, "job": {}}, "'jobs', 'job' given"),
+        ({"jobs": {"a": {}}, "job": {}}, "unknown option 'job'; did you mean 'jobs'?"),
         ({"jobs": {}}, "jobs: none given; allowed: one or more"),
         ({"jobs": {"a": 1}}, "'a': allowed: a name, and under it a mapping"),
         ({"jobs": {1: {"command": "x"}}}, "1: allowed: a name"),

@@ -9,11 +9,13 @@ import pytest
 
 from depalma.client.submission import specs
 from depalma.client.submission.graph_entries import KEYWORDS
-from depalma.client.submission.graphs import GraphError, GraphFile, JobGraph, resolved, specs_of
+from depalma.client.submission.graph_files import GraphFile
+from depalma.client.submission.graphs import GraphError, JobGraph, resolved
 from depalma.common.files import yaml_files
 from depalma.model import Dependency
 from depalma.model.jobs import OPTIONS
 from depalma.model.submission.typed_commands import argv_of
+from tests.unit.graph_files import specs_of
 
 PREPARE = {"command": "make data"}
 

@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from depalma.client.routes import submissions
-from depalma.ctl.command import PASS_THROUGH, command
+from depalma.ctl.command import PASS_THROUGH, command, refuse_without
 from depalma.ctl.render.output import show_ids, show_value
 from depalma.ctl.render.text_format import count
 from depalma.ctl.session import CliSession
@@ -43,6 +43,9 @@ from depalma.model.software.images import IMAGE_COMMAND
 @LIKE
 @click.option("--dry-run", is_flag=True, help="Print what would run, where and when, but submit nothing.")
 @click.option("-f", "--file", "graph", metavar="GRAPH", help="Submit a YAML file of jobs that wait for each other.")
+@click.option(
+    "--param", "parameters", multiple=True, metavar="NAME=VALUE", help="With -f: set a parameter of the file."
+)
 @click.argument("words", nargs=-1, metavar="-- CMD ARG… | SCRIPT ARG…", type=click.UNPROCESSED)
 @click.pass_context
 def submit(
@@ -68,6 +71,7 @@ def submit(
         submit_file(ctx, session, graph, words, wait=wait, dry_run=dry_run)
         return
 
+    refuse_without(ctx, "--file", "--param")
     given = _command(ctx, words) if words else None
     if given is None and like is None and (ctx.params["image"] or ctx.params["entrypoint"]):
         given = Command([IMAGE_COMMAND])

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Literal, cast
+from typing import TYPE_CHECKING, Literal, cast
 
 import click
 
 from depalma.client.routes import job_reports
 from depalma.client.routes import jobs as job_routes
-from depalma.ctl import ids
+from depalma.ctl import graphs, ids
 from depalma.ctl.command import command, refuse_other_options, refuse_without
 from depalma.ctl.commands.files.checkpoint import checkpoint_rows
 from depalma.ctl.commands.watching import report
@@ -74,15 +74,6 @@ _FILTERED_TASK_COLUMNS: Sequence[Column[TaskWithParameters]] = (
 )
 
 
-class _Targets(ids.TargetType):
-    """A job, a task, or a list of jobs such as `40-45`."""
-
-    is_list = True
-
-    def parse(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        return [ids.TARGET.parse(entry, param, ctx) for entry in ids.entries(value)]
-
-
 @command(
     "show",
     examples=(
@@ -114,7 +105,7 @@ class _Targets(ids.TargetType):
 @report.FIRST
 @report.COUNT
 @OUTPUT_WITH_CSV
-@click.argument("target", type=_Targets(), metavar="JOB[.TASK]")
+@click.argument("target", type=ids.TargetsType(), metavar="JOB[.TASK]")
 @click.argument("more", type=ids.JOBS, nargs=-1, metavar="[JOB…]")
 @click.pass_context
 def show(
@@ -130,9 +121,13 @@ def show(
 ) -> None:
     """Show a job or a task: what it asked for, what it uses, and why it waits or failed.
 
-    With several jobs, --sort or -o csv, it prints one table of their tasks, with parameters and reported numbers.
+    Of a graph, it lists the steps. With several jobs, --sort or -o csv, it prints one table of their tasks, with
+    parameters and reported numbers.
     """
     session: CliSession = ctx.obj
+    if isinstance(target, ids.Graph) and not (more or state or sort or topic or session.output in CSV_FORMATS):
+        graphs.show_steps(session, target.steps[:limit])
+        return
     targets = [*target, *((job, None) for jobs in more for job in jobs)]
     job, index = targets[0]
     is_comparison = len(targets) > 1 or session.output in CSV_FORMATS
@@ -307,6 +302,7 @@ def _job_lines(job: JobViewJson, directories: JobDirectoriesJson | None, only_ta
     return [
         ("Job", job["id"]),
         ("Name", job["name"]),
+        ("Graph", graphs.place_of(job)),
         ("State", job["state"]),
         ("Reason", job["verdict"] or job["reason"]),
         *(("Warning", text) for text in job["warnings"]),

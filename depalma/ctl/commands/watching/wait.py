@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 import click
 
-from depalma.ctl import failures, ids
+from depalma.ctl import failures, graphs, ids
 from depalma.ctl.command import command
 from depalma.ctl.interruptions import watching
 from depalma.ctl.option_values import DURATION
@@ -58,6 +58,7 @@ def wait_and_exit(
 ) -> NoReturn:
     """Waits for the jobs, prints how they ended, and exits with the code of the first that did not succeed."""
     views = wait_and_print(session, jobs, limit_s=limit_s, eta=eta)
+    views = graphs.name_failures(session, views) or views
     sys.exit(next((exit_code(session, view) for view in views if view["state"] != "succeeded"), 0))
 
 

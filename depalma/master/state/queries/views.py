@@ -87,6 +87,7 @@ def job_view(state: ClusterState, job: Job, quotes: Quotes = NO_QUOTES) -> JobVi
         readers=spec.readers,
         awaits_tasks=job.awaits_tasks,
         graph=spec.graph,
+        cancelled_for=job.cancelled_for,
     )
 
 

@@ -14,6 +14,11 @@ import { doneTasks, FINAL, Meter, remaining } from "./state.js";
 
 const MAX_LINKS = 20;
 
+const graphFact = ({ name, step, parameters, first_job: graph }) => html`
+  <a href=${href("/jobs", { graph, archive: 1, sort: "id" })}>${name || `Of job ${graph}`}</a>, step ${step}
+  ${tags(Object.entries(parameters).map((pair) => pair.join("=")))}
+`;
+
 const Vital = ({ label, value, share, warns, children }) => html`
   <div>
     <span class="muted">${label}</span>
@@ -114,6 +119,7 @@ export function Details({ job }) {
     "Run time": job.started_at && runTime(job),
     "Exit code": FINAL.includes(job.state) && job.exit_code?.toString(),
     Needs: jobLinks(job.after ?? []),
+    Graph: job.graph && graphFact(job.graph),
     "Needed by": jobLinks((job.dependents ?? []).map((id) => ({ job: id }))),
     [job.tasks.total === 1 ? "Checkpoint" : "First task's checkpoint"]: checkpointFact(job),
     Data: hostedFact(job.kept_on_hosts ?? []),
