@@ -256,6 +256,7 @@ class DataSetViewJson(TypedDict, total=False):
     user: str
     readers: list[str]
     login: str
+    made_by: DependencyJson | None
     hosts: list[str]
 
 class DataVersionJson(TypedDict, total=False):
@@ -265,6 +266,7 @@ class DataVersionJson(TypedDict, total=False):
     user: str
     path: str
     hub: HubPinJson | None
+    made_by: DependencyJson | None
 
 class DependencyJson(TypedDict, total=False):
     job: int
@@ -277,6 +279,7 @@ class DependencyJson(TypedDict, total=False):
     job_name: str
     gives_tasks: bool
     by_name: bool
+    best: str | None
 
 class DirectoryChoiceJson(TypedDict, total=False):
     is_shared: bool
@@ -289,6 +292,7 @@ class EachFileJson(TypedDict, total=False):
     pattern: str
     data: DataVersionJson | None
     packed_from: str
+    local_paths: list[str]
 
 class EmptyJson(TypedDict, total=False): ...
 
@@ -348,6 +352,12 @@ class FileChangeJson(TypedDict, total=False):
     removed: int
     diff: str
     note: str
+
+class FileMatchJson(TypedDict, total=False):
+    job: int
+    task: int
+    path: str
+    finished_at: float
 
 class FunctionJobJson(TypedDict, total=False):
     id: int
@@ -833,6 +843,8 @@ class JobSpecJson(TypedDict, total=False):
     reads: list[str]
     graph: GraphStepJson | None
     by: str
+    option_places: list[str]
+    no_reuse: bool
 
 class JobUsageJson(TypedDict, total=False):
     cpus: float
@@ -923,6 +935,8 @@ class JobViewJson(TypedDict, total=False):
     warnings: list[str]
     lifetimes: list[LifetimeJson]
     warned_tasks: list[WarnedTaskJson]
+    parent: str
+    children: list[int]
 
 class JobsCancelledJson(TypedDict, total=False):
     cancelled: list[int]
@@ -1132,6 +1146,40 @@ class OrderViewJson(TypedDict, total=False):
     users: list[ShareViewJson]
     quotas: list[QuotaViewJson]
 
+class OriginRunJson(TypedDict, total=False):
+    job: int
+    tasks: int
+    started_at: float | None
+    finished_at: float | None
+
+class OriginStepJson(TypedDict, total=False):
+    id: int
+    standing: str
+    takes: list[int]
+    waited_for: list[int]
+    name: str
+    user: str
+    state: str
+    graph: GraphStepJson | None
+    command: str
+    tasks: TaskCountsJson
+    indices: list[int] | None
+    item: str
+    argument: str
+    parameters: dict[str, str]
+    own_files: list[str]
+    runs: list[OriginRunJson]
+    data: list[DataVersionJson]
+    each_file: str
+    inputs: PayloadJson | None
+    input_names: list[str]
+    reads: list[str]
+    cwd: str
+    project: ProjectJson | None
+    image: ImageJson | None
+    code_index: int
+    variables: list[str]
+
 class OutageJson(TypedDict, total=False):
     task: str
     host: str
@@ -1321,6 +1369,12 @@ class ResultFileJson(TypedDict, total=False):
     name: str
     size_bytes: int
 
+class ResultOriginJson(TypedDict, total=False):
+    steps: list[OriginStepJson]
+    matches: list[FileMatchJson]
+    match_count: int
+    unsearched: int
+
 class RetriedJson(TypedDict, total=False):
     hosts: list[str]
 
@@ -1464,6 +1518,17 @@ class StoredItemJson(TypedDict, total=False):
     is_kept: bool
     shared_bytes: int
     shared_with: list[str]
+
+class StoredStepJson(TypedDict, total=False):
+    job: int
+    name: str
+    spec: dict[str, Any] | None
+    withheld: list[str]
+    obstacles: list[str]
+    doubts: list[str]
+
+class StoredStepsJson(TypedDict, total=False):
+    steps: list[StoredStepJson]
 
 class SubmitDirectoryJson(TypedDict, total=False):
     path: str

@@ -22,6 +22,7 @@ from depalma.errors import DepalmaError
 from depalma.model import Dependency
 from depalma.model.data.submit_directory import needs_other_directory
 from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS, GraphStep
+from depalma.model.submission.best_tasks import split_best
 from depalma.model.submission.reuse import ReuseForecast
 from depalma.model.text.names import normalised
 
@@ -75,18 +76,15 @@ class JobGraph:
         *,
         cwd: str = "",
         array: int | str | None = None,
-        arguments: Iterable[specs.CommandArgument | Sequence[specs.CommandArgument]] | None = None,
+        arguments: map_jobs.Arguments | None = None,
+        csv: str | os.PathLike[str] | None = None,
         literal_braces: bool = False,
         **options: Unpack[JobOptions],
     ) -> str:
-        """Adds a command job, see `Client.command`; returns its name.
-
-        With `arguments`, the command has the replacement strings of `depalmactl map`, such as `{/.}`. An argument that
-        is a list fills `{1}`, `{2}` and so on. With `literal_braces`, only `{}` is replaced.
-        """
+        """Adds a command job, see `Client.command`; returns its name."""
         dependencies, options_left = split_dependencies(name, dict(options))
         options_left |= {"cwd": cwd, "array": array, "arguments": arguments, "literal_braces": literal_braces}
-        prepared = map_jobs.command_job(argv, options_left)
+        prepared = map_jobs.command_job(argv, options_left | {"csv": csv})
         return self._add(name, prepared, dependencies)
 
     def map(
@@ -192,7 +190,7 @@ def split_dependencies(name: str, options: dict[str, Any]) -> tuple[list[_Named]
     except ValueError as error:
         raise GraphError(f"{name}: {error}") from error
     for source in sources:
-        if re.fullmatch(r"[0-9]+(\.[0-9]+)?", source.job):
+        if re.fullmatch(r"[0-9]+(\.[0-9]+)?", split_best(source.job)[0]):
             options["inputs"].append(f"job:{source.job}={source.directory}")
         else:
             dependencies.append(_Named(normalised(source.job), files=source.directory))
@@ -213,11 +211,11 @@ def resolved(prepared_jobs: Mapping[str, Step], graph: str = "") -> dict[str, Pr
     for name, (prepared, dependencies) in prepared_jobs.items():
         after = []
         for other in dependencies:
-            job, task = _job_and_task(other.job, positions) if other.files else (other.job, None)
+            job, task, best = _job_and_task(other.job, positions) if other.files else (other.job, None, None)
             if job not in positions:
                 where = f"{name}: {'inputs' if other.files else 'after'}"
                 raise GraphError(f"{where}: there is no {other.job!r} in the graph; allowed: {', '.join(positions)}")
-            after.append(Dependency(positions[job], other.when, other.each, other.files, task=task))
+            after.append(Dependency(positions[job], other.when, other.each, other.files, task=task, best=best))
         after[:0] = (_in_graph(name, one, positions) for one in prepared.spec.after)
         step = GraphStep(
             name=graph, step=name, parameters=prepared.spec.graph.parameters if prepared.spec.graph else {}
@@ -238,16 +236,19 @@ def _in_graph(step: str, one: Dependency, positions: Mapping[str, int]) -> Depen
             )
         return Dependency(positions[normalised(one.name)], gives_tasks=True)
     if isinstance(one, NamedDependency) and one.checkpoint:
-        name, task = _job_and_task(normalised(one.name), positions)
+        name, task, best = _job_and_task(normalised(one.name), positions)
         if name in positions:
-            return Dependency(positions[name], one.when, checkpoint=True, checkpoint_task=task)
+            return Dependency(positions[name], one.when, checkpoint=True, checkpoint_task=task, best=best)
     return one
 
 
-def _job_and_task(text: str, names: Mapping[str, int]) -> tuple[str, int | None]:
-    """Splits `NAME` or `NAME.TASK` into job and task.
+def _job_and_task(text: str, names: Mapping[str, int]) -> tuple[str, int | None, str | None]:
+    """Splits `NAME`, `NAME.TASK` or `NAME.best:ORDER` into job, task and order.
 
     A job that is named `lr0.1` takes precedence over task 1 of `lr0`.
     """
-    match = re.fullmatch(r"(.+)\.([0-9]{1,9})", text)
-    return (text, None) if match is None or text in names else (match[1], int(match[2]))
+    if text in names:
+        return text, None, None
+    name, best = split_best(text)
+    match = re.fullmatch(r"(.+)\.([0-9]{1,9})", text) if best is None else None
+    return (name, None, best) if match is None else (match[1], int(match[2]), None)

@@ -3,27 +3,27 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from depalma import items
-from depalma.common.event_loop import Slices
-from depalma.common.files import names
+from depalma.common.event_loop import Slices, in_slices
+from depalma.master.api.best_tasks import with_best_checked
+from depalma.master.api.followers import Followers
+from depalma.master.api.item_checks import check_names
+from depalma.master.api.join_limits import check_growth, check_limits
 from depalma.master.api.permissions import not_a_reader
-from depalma.master.api.problems import Problem, bad_field, shown
+from depalma.master.api.problems import Problem, bad_field
 from depalma.master.api.services import RequestContext
 from depalma.master.api.submission import check_spec, prepare_payload
-from depalma.master.blobs.service import BlobService
-from depalma.master.leader.job_outputs import NO_FILES, files_of, has_too_many_tasks, must_have_files
+from depalma.master.leader.job_outputs import NO_FILES, has_files, must_have_files
 from depalma.master.state.cluster_state import ClusterState
-from depalma.master.state.commands import AddSchedule, AnyLogCommand, SubmitGraph, SubmitJob
+from depalma.master.state.commands import AddSchedule, AddTasks, AnyLogCommand, SubmitGraph, SubmitJob
 from depalma.master.state.handlers.validation import spec_problem
-from depalma.master.state.jobs import Job
 from depalma.master.state.queue.awaited_ends import end_of
 from depalma.master.state.queue.inherited_checkpoints import NoCheckpoint, versions_for
 from depalma.model.data.data_sets import DataSet, readers_of
-from depalma.model.data.each_file import MAX_FILES, files_name, lacks_tasks
+from depalma.model.data.each_file import lacks_tasks
 from depalma.model.jobs import (
     Columns,
     DataVersion,
@@ -57,34 +57,40 @@ async def with_data_versions(api: RequestContext, command: AnyLogCommand) -> Any
 
     Errors: Problem, NoMajority.
     """
-    if isinstance(command, SubmitJob | AddSchedule) and _takes_data(command.spec):
-        await api.services.barrier()  # a new leader may not have applied the newest version yet
-        return replace(command, spec=await spec_with_data_versions(api, command.spec))
-    if isinstance(command, SubmitGraph) and any(map(_takes_data, command.specs)):
-        await api.services.barrier()
-        specs, slices = [], Slices()
-        graph = _with_followed_tasks(api.state.jobs, command.specs)
-        for spec in graph:
-            specs.append(await spec_with_data_versions(api, spec, graph))
-            await slices.pause_if_due()
-        return replace(command, specs=tuple(specs))
-    return command
+    if isinstance(command, AddTasks):
+        check_growth(api, command)
+    if not isinstance(command, SubmitJob | AddSchedule | SubmitGraph):
+        return command
+    is_graph = isinstance(command, SubmitGraph)
+    given = command.specs if isinstance(command, SubmitGraph) else (command.spec,)
+    if not any(map(_takes_data, given)):
+        return command
+    await api.services.barrier()  # a new leader may not have applied the newest version yet
+    followers, specs, slices = Followers(api, given, is_graph=is_graph), [], Slices()
+    marked = await followers.marked()
+    for spec in marked:
+        specs.append(await _with_versions(api, spec, marked if is_graph else ()))
+        await slices.pause_if_due()
+    await followers.check_items()
+    return replace(command, specs=tuple(specs)) if is_graph else replace(command, spec=specs[0])
 
 
-async def spec_with_data_versions(api: RequestContext, spec: JobSpec, graph: Sequence[JobSpec] = ()) -> JobSpec:
+async def _with_versions(api: RequestContext, spec: JobSpec, graph: Sequence[JobSpec]) -> JobSpec:
     """Returns a spec with its data sets pinned to versions, after checking what it takes from other jobs.
 
     `graph` has all specs of the graph that the job belongs to. The negative job ids -1, -2, … refer to these.
-    They must have passed `_with_followed_tasks`.
     """
-    if not graph:
-        (spec,) = _with_followed_tasks(api.state.jobs, [spec])
+    spec = replace(spec, after=tuple([await with_best_checked(api, one, graph) for one in spec.after]))
     if spec.each_file is not None:
         spec = await _with_own_tree(api, spec, spec.each_file)
+    elif spec.by:
+        check_spec(spec)
+    await check_names(api.services.blobs, spec)
+    await check_limits(api, spec, graph)
     _check_checkpoint(api, spec)
     for dependency in spec.after:
         if dependency.files:
-            _check_has_files(api, dependency, graph)
+            await _check_has_files(api, dependency, graph)
     if graph:
         spec = replace(spec, after=tuple(_with_job_name(one, graph) for one in spec.after))
     return replace(spec, data=tuple([await _version_of(api, wanted) for wanted in spec.data]))
@@ -102,7 +108,7 @@ async def _with_own_tree(api: RequestContext, spec: JobSpec, own: EachFile) -> J
         tree = await prepare_payload(tree, "each_file.tree", api.services.blobs)
     # Later jobs rely on `packed_from`, so only the leader sets it.
     own = replace(own, data=data, tree=tree, packed_from="")
-    return await _with_checked_tasks(api.services.blobs, replace(spec, each_file=own))
+    return await _with_checked_tasks(replace(spec, each_file=own))
 
 
 def _with_job_name(one: Dependency, graph: Sequence[JobSpec]) -> Dependency:
@@ -113,7 +119,7 @@ def _with_job_name(one: Dependency, graph: Sequence[JobSpec]) -> Dependency:
 
 def _takes_data(spec: JobSpec) -> bool:
     """Returns whether a job reads a data set, or the files or the checkpoint of another job, or may get tasks."""
-    if spec.each_file is not None or any(one.each for one in spec.after):
+    if spec.by or spec.each_file is not None or any(one.each for one in spec.after):
         return True
     return bool(spec.data) or takes_job_outputs(spec) or checkpoint_dependency(spec) is not None
 
@@ -132,7 +138,7 @@ def _check_checkpoint(api: RequestContext, spec: JobSpec) -> None:
             raise Problem("job_removed" if source.removed else "bad_field", f"checkpoint: {error}") from None
 
 
-def _check_has_files(api: RequestContext, dependency: Dependency, graph: Sequence[JobSpec]) -> None:
+async def _check_has_files(api: RequestContext, dependency: Dependency, graph: Sequence[JobSpec]) -> None:
     """Refuses an input from a job or task that is already known to have no files.
 
     An unknown source, or one that the caller may not read, passes here and is refused by later checks.
@@ -145,7 +151,7 @@ def _check_has_files(api: RequestContext, dependency: Dependency, graph: Sequenc
         if task is not None and not job.has(task) and not (job.open or job.awaits_tasks):
             raise Problem("unknown_task", f"inputs: {job.no_such_task(task)}")
         is_due = must_have_files(job, dependency) and end_of(job, task) == "succeeded"
-        if is_due and not has_too_many_tasks(job, task) and not files_of(job, task):
+        if is_due and not await in_slices(has_files(job, task)):
             raise Problem("bad_field", f"inputs: {dependency.source} {NO_FILES}")
     elif -len(graph) <= job_id < 0:
         source = graph[-1 - job_id]
@@ -165,66 +171,19 @@ async def _version_of(api: RequestContext, wanted: DataVersion) -> DataVersion:
         if wanted.version not in (0, newest.version):
             raise bad_field("data.version", wanted.version, f"the newest one ({newest.version}), or leave it out")
         tree = newest.tree
-        wanted = replace(wanted, version=newest.version, user=newest.user)
+        wanted = replace(wanted, version=newest.version, user=newest.user, made_by=newest.made_by)
     if wanted.tree is None or wanted.hub is None:  # Files from the hub have no owner, and are checked as a blob.
         check_reader(api, wanted)
     # This also keeps the blob from being collected if the data set is removed before the job is in the log.
     return replace(wanted, tree=await prepare_payload(tree, f"data set {wanted.name}", api.services.blobs))
 
 
-def _with_followed_tasks(jobs: Mapping[int, Job], specs: Sequence[JobSpec]) -> list[JobSpec]:
-    """Marks the commands that get their tasks from the job which they follow task by task.
-
-    These are all that say nothing about their tasks, and follow a job with a task for each file. `specs` are a graph,
-    or one job.
-    """
-    marked = list(specs)
-    followers: dict[int, list[int]] = {}  #: their places, by the id of the job or by its number in the graph
-    for place, spec in enumerate(specs):
-        if _states_no_tasks(spec):
-            for one in filter(lambda one: one.each, spec.after):
-                followers.setdefault(one.job, []).append(place)
-    givers = [(job, jobs[job].spec) for job in followers if job in jobs]
-    givers += [(-1 - place, spec) for place, spec in enumerate(specs)]
-    for job, giver in givers:
-        for place in followers.get(job, ()) if giver.each_file and not (giver.first_index or giver.indices) else ():
-            if (spec := marked[place]).each_file is None:
-                columns = replace(giver.columns or Columns(), literal_braces=(spec.columns or Columns()).literal_braces)
-                after = tuple(replace(one, gives_tasks=one.each and one.job == job) for one in spec.after)
-                marked[place] = replace(spec, each_file=EachFile(paths=()), columns=columns, after=after)
-                givers.append((-1 - place, marked[place]))
-    return marked
-
-
-def _states_no_tasks(spec: JobSpec) -> bool:
-    is_array = spec.count != 1 or spec.is_array or spec.first_index or spec.indices
-    return spec.kind == "command" and spec.arguments is None and not is_array
-
-
-async def _with_checked_tasks(blobs: BlobService, spec: JobSpec) -> JobSpec:
+async def _with_checked_tasks(spec: JobSpec) -> JobSpec:
     """Returns a spec whose command has the replacement strings of a map, after checking it. Errors: Problem."""
     spec = replace(spec, columns=spec.columns or Columns())
-    if (packed := spec.arguments) is not None:
-        if spec.count > MAX_FILES:
-            raise bad_field("arguments", f"{spec.count:,} tasks", f"at most {MAX_FILES:,} with files of their own")
-        await asyncio.to_thread(_check_names, spec, await blobs.read(packed.digest) if packed.digest else packed.inline)
     try:
         await asyncio.to_thread(template_of, spec)
         refuse_own_arguments(spec.line)
     except TemplateError as error:
         raise Problem("bad_field", f"{'line' if spec.line else 'argv'}: {error}") from None
     return spec
-
-
-def _check_names(spec: JobSpec, packed: bytes) -> None:
-    """Refuses arguments by which two tasks would have their results in one directory, or a task would have none."""
-    taken: set[str] = set()
-    why = "the results of a task with files of its own are kept under its values, as a path"
-    for position in range(spec.count):
-        name = files_name(spec, items.read(packed, position))
-        if problem := names.path_problem(name) or ("given twice" if name in taken else ""):
-            raise Problem("bad_field", f"arguments: {why}, and {shown(name)} is {problem}")
-        taken.add(name)
-    for name in taken:
-        for parent in taken.intersection(names.parents_of(name)):
-            raise Problem("bad_field", f"arguments: {why}, and {shown(name)} lies within {shown(parent)}")

@@ -90,7 +90,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     Alternative: _seen_by(everybody="cpus memory_bytes gpus resources gpu_memory_bytes gpu_model"),
     Dependency: _seen_by(
         everybody="job when each checkpoint checkpoint_task task gives_tasks by_name",
-        readers="files",
+        readers="files best",
         nobody="job_name",
     ),
     GraphStep: _seen_by(everybody="name step first_job last_job", readers="parameters"),
@@ -114,7 +114,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         "python git_commit git_dirty has_build_settings is_partial",
         nobody="origins",
     ),
-    DataVersion: _seen_by(readers="name version tree user path hub"),
+    DataVersion: _seen_by(readers="name version tree user path hub made_by"),
     HubPin: _seen_by(readers="commit listing private pattern"),
     Image: _seen_by(readers="reference digest platforms packages interpreter python skips_entry_point samples"),
     PlatformImage: _seen_by(readers="machine", owner="layers env entry_point command working_directory user"),
@@ -128,7 +128,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     JobView: _seen_by(
         everybody="id name user kind state priority tags group submitted_at started_at finished_at code_index tasks "
         "exit_code reason open archived removed submitted_by never_starts progress paused_s paused_since asked uses "
-        "time_left_s verdict after dependents kept_on_hosts lifetimes waits_for_storage "
+        "time_left_s verdict after dependents parent children kept_on_hosts lifetimes waits_for_storage "
         "is_cancelled starts_at readers awaits_tasks graph cancelled_for actions",
         readers="command command_line failure cause advice checkpoint warnings warned_tasks",
     ),

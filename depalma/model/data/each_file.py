@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import posixpath
 
-from depalma.model.jobs import Columns, Dependency, JobSpec
-from depalma.model.submission.map_rows import row_in
-from depalma.model.submission.map_template import filled
+from depalma.model.jobs import Columns, Dependency, EachFile, JobSpec
+from depalma.model.submission.map_rows import Row, row_in
+from depalma.model.submission.map_template import REPLACEMENT, filled, with_positions
 
 #: The leader and each host keep the index of a tree in memory while they use it.
 MAX_FILES = 100_000
@@ -27,15 +27,19 @@ def own_paths(spec: JobSpec, argument: bytes) -> list[str]:
 
     A path may be a directory. The task finds each at that same path, from the directory in which it starts.
     """
-    columns, paths = spec.columns or Columns(), spec.each_file.paths if spec.each_file else ()
+    columns, own = spec.columns or Columns(), spec.each_file or EachFile(paths=())
     row, _ = row_in(columns, argument.decode(errors="surrogateescape"))
-    return [posixpath.normpath(filled(path, row, 0, columns.names)) for path in paths]
+    left_out = {at for at, local in enumerate(own.local_paths) if lacks_cell(local, row, columns.names)}
+    sent = (path for at, path in enumerate(own.paths) if at not in left_out)
+    return [posixpath.normpath(filled(path, row, 0, columns.names)) for path in sent]
 
 
-def files_name(spec: JobSpec, argument: bytes) -> str:
-    """Returns the directory of a task among the files of its job: its values as one path, which cannot lead out."""
-    row, _ = row_in(spec.columns or Columns(), argument.decode(errors="backslashreplace"))
-    return "/".join(part for value in row for part in value.split("/") if part not in ("", ".", ".."))
+def lacks_cell(local_path: str, row: Row, headings: Row) -> bool:
+    """Returns whether the path of an own input has an empty cell in this row, for which no file is sent."""
+    if "" not in row:
+        return False
+    places = REPLACEMENT.finditer(with_positions(local_path, headings))
+    return any(not filled(f"{{{place['position'] or ''}}}", row, 0) for place in places)
 
 
 def source_text(spec: JobSpec) -> str:
