@@ -921,6 +921,7 @@ class JobViewJson(TypedDict, total=False):
     readers: list[str]
     awaits_tasks: bool
     graph: GraphStepJson | None
+    cancelled_for: int | None
     actions: list[str]
     asked: AskedJson | None
     advice: list[AdviceJson]
@@ -947,6 +948,7 @@ class JobsChangedJson(TypedDict, total=False):
     function_jobs: list[FunctionJobJson]
     not_done: list[str]
     storing: list[int]
+    causes: list[int]
 
 class JobsFoundJson(TypedDict, total=False):
     total: int
@@ -1112,6 +1114,10 @@ class MomentJson(TypedDict, total=False):
     tasks: list[PastTaskJson]
     marks: list[MarkJson]
     notes: list[str]
+
+class NamedJobJson(TypedDict, total=False):
+    job: int
+    is_graph: bool
 
 class NewTokenJson(TypedDict, total=False):
     name: str
@@ -1844,6 +1850,7 @@ class WhyWaitingJson(TypedDict, total=False):
     warnings: list[str]
     refusal: str
     reuses: bool
+    causes: list[JobViewJson]
 
 class WorkersEndedJson(TypedDict, total=False):
     lines: list[str]
