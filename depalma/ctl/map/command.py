@@ -55,6 +55,7 @@ from depalma.ctl.spec.dry_run import show_trial
 from depalma.ctl.spec.flags import OPTION_GROUPS, main_spec_options, spec_options
 from depalma.ctl.spec.job_options import payload_of
 from depalma.ctl.spec.post_job import post_job
+from depalma.model.submission.item_names import by_text
 from depalma.model.submission.map_rows import Row
 from depalma.model.submission.map_template import (
     REPLACEMENT,
@@ -466,10 +467,12 @@ def _printer(session: CliSession, tasks: _Tasks, options: Options) -> Printer:
     """Returns the printer of the tasks' output that the options of GNU parallel ask for."""
     from depalma.ctl.map.printer import Printer
 
-    tag = "" if options["ungroup"] else (options["tagstring"] or "{}" * options["tag_lines"]).replace("\\t", "\t")
+    columns = tasks.items.columns
+    whole = by_text(tasks.items.by, columns) if columns.mixed else "{}"  # A group has only some of the cells.
+    tag = "" if options["ungroup"] else (options["tagstring"] or whole * options["tag_lines"]).replace("\\t", "\t")
     return Printer(
         session,
-        lambda index: filled(tag, *tasks.of(index), tasks.items.columns.names) + "\t" if tag else "",
+        lambda index: filled(tag, *tasks.of(index), columns.names) + "\t" if tag else "",
         live=options["ungroup"] or (options["line_buffer"] and not options["keep_order"]),
         whole_lines=options["line_buffer"],
     )
