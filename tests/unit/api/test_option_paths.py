@@ -52,6 +52,7 @@ BY_KEYWORD = {
     "after_each": Sample("1", 1),
     "alternatives": Sample("gpu-memory=1G,tape=1", [{"gpu_memory": "1G", "resources": {"tape": 1}}]),
     "array": Sample("1,3-5%2", "1,3-5%2"),
+    "by": Sample("{/.}", "{/.}", ("each_file",)),
     "checkpoint": Sample("a/../ckpt/", "a/../ckpt/"),
     "checkpoint_every_s": Sample("1m", 60, ("checkpoint",)),
     "checkpoint_exit_code": Sample("85", 85, ("checkpoint",)),
@@ -158,10 +159,10 @@ class Trip:
         assert self.option.is_used_by(self.expected)
         if self.has("submit"):
             assert self.lab.newest(self.lab.ctl("submit", *self.words, "--", "true")) == self.expected
-        if self.option.keyword == "each_file":  # It takes the place of the arguments.
+        if "each_file" in self.keywords:  # It takes the place of the arguments.
             self.check(self.lab.ctl("map", *self.words, "true"))
         elif self.has("map"):
-            self.check(self.lab.ctl("map", *self.words, "true", ":::", "a"), but=("arguments", "columns"))
+            self.check(self.lab.ctl("map", *self.words, "true", ":::", "a"), but=("arguments", "columns", "by"))
 
     def show(self) -> None:
         listed = {one.field: one.label for one in self.client.job(self.id).view().asked.options}
