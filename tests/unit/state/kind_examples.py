@@ -39,7 +39,7 @@ Maker = Callable[[Any], c.AnyLogCommand]  #: of a bench on which `set_stage` ran
 def set_stage(bench: Any) -> None:
     """h1 has one running and one assigned task of job 1; job 2 is open and held; job 3 failed on h2; jobs 4 and 5 are
     queued, 5 is a gang; h3 draining, h4 suspect; and there are code, a webhook, a schedule, an invitation and a
-    master; job 6 is suspended, job 7 waits for its files to be found, and job 9 for its partners."""
+    master; job 6 is suspended, job 7 waits for its files to be found, and job 8 for its partners."""
     for name in ("h1", "h2", "h3", "h4"):
         bench.host(name, gpus=2, groups=("g", "old"))
     bench.submit(2, retries=1)
@@ -66,8 +66,8 @@ def set_stage(bench: Any) -> None:
     bench.ok(c.AddSignIn("d" * 32, "a" * 12, "", bench.now + 9000, bench.now))
     bench.ok(c.SuspendJobs("", (6,), bench.tick(), "ann", "night"))
     bench.submit(each_file=EachFile(pattern="*", data=DataVersion("images", 1, TREE), tree=TREE))
-    bench.submit(1, reuse=True)
     bench.submit(each_file=EachFile(paths=()), after=(Dependency(4, each=True, gives_tasks=True, by_name=True),))
+    bench.submit(1, reuse=True)
 
 
 def packed(count: int) -> Payload:
@@ -82,7 +82,7 @@ ACCEPTED: dict[type[Any], Maker] = {
     c.SubmitGraph: lambda b: c.SubmitGraph(AGAIN, (SPEC, SPEC), b.now),
     c.AddTasks: lambda b: c.AddTasks(AGAIN, 2, packed(2), 2, b.now),
     c.AddFileTasks: lambda b: c.AddFileTasks(7, TREE, packed(2), 2, b.now),
-    c.PairTasks: lambda b: c.PairTasks(9, Pairing((PairTable(4, (0, 0)),), packed(1), 1), b.now),
+    c.PairTasks: lambda b: c.PairTasks(8, Pairing((PairTable(4, (0, 0)),), packed(1), 1), b.now),
     c.CloseJob: lambda b: c.CloseJob(AGAIN, 2, b.now),
     c.CancelJobs: lambda b: c.CancelJobs(AGAIN, (1, 4), b.now, "ann"),
     c.CancelTasks: lambda b: c.CancelTasks(AGAIN, ((1, 0), (3, 0), (4, 0)), b.now, "ann"),
@@ -183,7 +183,7 @@ REFUSED: dict[type[Any], Maker] = {
     c.SubmitGraph: lambda b: c.SubmitGraph(AGAIN, (SPEC, JobSpec(kind="command", argv=())), b.now),
     c.AddTasks: lambda b: c.AddTasks(AGAIN, 3, packed(1), 1, b.now),
     c.AddFileTasks: lambda b: c.AddFileTasks(2, TREE, packed(2), 2, b.now),
-    c.PairTasks: lambda b: c.PairTasks(9, Pairing((PairTable(4, (0, 1)),), packed(1), 1), b.now),
+    c.PairTasks: lambda b: c.PairTasks(8, Pairing((PairTable(4, (0, 1)),), packed(1), 1), b.now),
     c.CloseJob: lambda b: c.CloseJob(AGAIN, 99, b.now),
     c.CancelJobs: lambda b: c.CancelJobs(AGAIN, (1, 99), b.now),
     c.CancelTasks: lambda b: c.CancelTasks(AGAIN, ((1, 0), (4, 99)), b.now),

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from itertools import groupby, islice
-from operator import itemgetter
 from typing import Final
 
 from depalma.master.state.cancelled_tasks import CancelledTasks
@@ -256,7 +255,7 @@ def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, se
     cancelled = CancelledTasks(state, job, at, f"waited for tasks of job {source.id} to {expected}")
     need = UnmetNeed("same_task", source.id)
     for decided in _decided_tasks(job, one, source, seen):
-        for (code, partner), alike in groupby(decided, itemgetter(1, 2)):
+        for (code, partner), alike in groupby(decided, lambda task: (task[1], task[2])):
             positions, task = [position for position, _, _ in alike], f"task {source.id}.{partner}"
             if code in CUT_SHORT_CODES and one.when == "ok":
                 _cut_short_with(state, job, positions, code, at, f"{task} {STATES[WORDS[code]].verb}", need)
