@@ -139,7 +139,7 @@ class JobOptions(ChangeOptions, total=False):
     """One or several jobs, by id or handle, that must succeed first. `"42:fail"` waits for a failure, and `"42:any"`
     for any end. Default: none."""
     after_each: object
-    """As `after`, but each task waits only for that job's task of the same index. Default: none."""
+    """As `after`, but each task waits only for its partners there: by name, or in an array by index. Default: none."""
 
     # Files
     inputs: Sequence[str | os.PathLike[str]]

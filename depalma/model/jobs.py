@@ -360,7 +360,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
             seen_by="everybody", compared="by_contents"),
         Option("--after-each JOB[:ok|fail|any]", "texts", "when", keyword="after_each", copied=False, scheduled=False,
             nested=False, not_in=_ATTENDED,
-            help="Each task waits for the task of this job with the same index.")] = ()
+            help="Each task waits for its partners in this job: those of its name, or in an array that of its index. "
+            "Without items of its own, the job gets those of a map.")] = ()
     #: -1 = all tasks of the job start together; 0 = each starts alone
     gang: Annotated[int, Option("--gang [N]", "whole", "where", not_in=_ATTENDED, nested=False,
         help="Start N tasks together or none of them. Without N, that means all tasks of the job.",

@@ -70,6 +70,7 @@ async def _meet_dependencies(blobs: BlobService, jobs: Mapping[int, Job], job: J
     It gets its tasks and their partners if these are known by then. Errors: NoFiles, NoPartners.
     """
     job.wake()
+    job.release()
     job.wait_for(job.spec.after)
     for one in job.spec.after:
         if one in job.unmet and not one.each and is_met_by(one, end_of(jobs[one.job], one.task)):
