@@ -121,6 +121,7 @@ class Study:
         return given | {"report": report}, report
 
 
+@pytest.mark.timeout(600)
 def test_only_what_an_edit_reaches_runs(cluster, ctl, witness, tmp_path, tmp_path_factory):  # noqa: F811
     study, seen = Study(random.Random(SEED)), set()
     (tmp_path / "study.yaml").write_text(GRAPH)
