@@ -75,3 +75,25 @@ def test_a_copy_is_told_only_of_edits_in_the_files_that_it_uses(ctl, tmp_path):
     assert "has changed" not in ctl("submit", "--like", job).stderr
     (tmp_path / "step.sh").write_text("exit 0\n")
     assert "has changed since (step.sh)" in ctl("submit", "--like", job).stderr
+
+
+@pytest.mark.long
+def test_the_options_of_a_follower_get_its_name_and_cells(ctl, value, tmp_path):
+    (tmp_path / "graph.yaml").write_text("""\
+reuse: true
+jobs:
+  first: {csv: sheet.csv, command: "echo {sample} > {sample}.txt", output: "{sample}.txt"}
+  second:
+    after-each: first
+    input: job:first
+    env: {DOSE: "{dose}"}
+    command: echo $DOSE | cat {}/*.txt - | tee {}.out other.out
+    output: "{}.out"
+""")
+    (tmp_path / "sheet.csv").write_text("sample,dose,note\na,1,x\nb,2,y\n")
+    ctl("submit", "-f", "graph.yaml", "--wait")
+    (tmp_path / "sheet.csv").write_text("sample,note,dose\nb,,3\na,z,1\n")
+    jobs = ctl("submit", "-f", "graph.yaml", "--wait").stdout.split()
+    assert [value("show", job)["tasks"]["reused"] for job in jobs] == [2, 1]
+    ctl("result", jobs[1], "--output", "results")
+    assert {path.name: path.read_text() for path in tmp_path.rglob("*.out")} == {"a.out": "a\n1\n", "b.out": "b\n3\n"}

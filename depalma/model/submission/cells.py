@@ -6,6 +6,7 @@ import glob
 import posixpath
 import re
 from collections.abc import Iterable, Iterator
+from functools import lru_cache
 
 from depalma.model.jobs import OPTIONS, Columns, JobSpec
 from depalma.model.options import parts_of
@@ -122,7 +123,11 @@ def _columns(spec: JobSpec) -> Columns:
 
 
 def _places(spec: JobSpec, texts: Iterable[str]) -> dict[str, re.Match[str]]:
-    columns = _columns(spec)
+    return _places_by_columns(tuple(texts), _columns(spec))
+
+
+@lru_cache(maxsize=64)  # Each task of a job asks.
+def _places_by_columns(texts: tuple[str, ...], columns: Columns) -> dict[str, re.Match[str]]:
     return {typed: place for text in texts for typed, place in places_in(text, columns).items()}
 
 
