@@ -235,8 +235,9 @@ def _absolute(name: str, given: Any) -> str:
 def _reads(name: str, given: Any) -> tuple[str, ...]:
     """Reads one path or several, and makes those absolute that do not begin with a task's value, as `{}` does."""
     paths = [given] if isinstance(given, str | os.PathLike) else listed(name, given, "paths")
-    texts = [path_text(name, path) for path in paths]
-    return tuple(dict.fromkeys(text if text.startswith("{") else _absolute(name, text) for text in texts if text))
+    texts = [path_text(name, path).replace("//}", "\1}") for path in paths]  # `{//}` has no empty part.
+    whole = (text if text.startswith("{") else _absolute(name, text) for text in texts if text)
+    return tuple(dict.fromkeys(text.replace("\1}", "//}") for text in whole))
 
 
 def _checkpoint(name: str, given: Any) -> tuple[str, Dependency | None]:
