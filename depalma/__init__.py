@@ -51,8 +51,8 @@ if TYPE_CHECKING:
     from depalma.client.output.progress import progress
     from depalma.client.reporting import report as report
     from depalma.client.sessions.exec import ExecResult as ExecResult
+    from depalma.client.submission.graph_dependencies import GraphError
     from depalma.client.submission.graphs import Graph as Graph
-    from depalma.client.submission.graphs import GraphError
     from depalma.deploy.local import LocalCluster
     from depalma.errors import (
         ArchiveError,
@@ -94,7 +94,7 @@ _HOME = {
     "JobOptions": "depalma.client.options",
     "Graph": "depalma.client.submission.graphs",
     "AsyncGraph": "depalma.client.aio",
-    "GraphError": "depalma.client.submission.graphs",
+    "GraphError": "depalma.client.submission.graph_dependencies",
     "CodeVersion": "depalma.client.methods.cluster",
     "PortForward": "depalma.client.forwarding.port_forward",
     "ExecResult": "depalma.client.sessions.exec",

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from depalma.client.submission.graph_dependencies import resolved
 from depalma.client.submission.graph_files import steps_of
-from depalma.client.submission.graphs import resolved
 from depalma.client.submission.specs import PreparedJob
 
 

@@ -12,8 +12,9 @@ import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from depalma.client.submission.graph_dependencies import GraphError
 from depalma.client.submission.graph_files import GraphFile
-from depalma.client.submission.graphs import GraphError, JobGraph
+from depalma.client.submission.graphs import JobGraph
 from depalma.common.files import yaml_files
 from depalma.errors import ConfigError
 from depalma.model.jobs import MAX_GRAPH

@@ -13,9 +13,9 @@ from msgspec.structs import replace
 
 from depalma.client.project.request import PROJECT_KEYS, layered
 from depalma.client.submission import map_jobs, submit_directory
+from depalma.client.submission.graph_dependencies import GraphError, Step, split_dependencies
 from depalma.client.submission.graph_entries import JobEntry, with_keywords, with_variables
 from depalma.client.submission.graph_parameters import values_of, with_values
-from depalma.client.submission.graphs import GraphError, Step, split_dependencies
 from depalma.client.submission.job_inputs import split_inputs
 from depalma.client.submission.specs import project_options
 from depalma.common.files import yaml_files
@@ -81,16 +81,17 @@ def steps_of(
         if not isinstance(name := filled.get("name") or "", str):
             raise ValueError(f"name: {name!r} given; allowed: a text")
         defaults = _over(settings, defaults)
+        if options.get("no_reuse") and any(isinstance(one, dict) and "reuse" in one for one in entries.values()):
+            defaults.setdefault("reuse", False)  # The other steps were not written for a seal.
     except (TypeError, ValueError, DepalmaError) as error:
         raise GraphError(str(error)) from error
-    steps = {}
+    steps, for_all = {}, {"no_reuse": True} if options.get("no_reuse") else {}
     for key, entry in entries.items():
         if not isinstance(key, str) or not isinstance(entry, dict):
             raise GraphError(f"{key!r}: allowed: a name, and under it a mapping with command")
         try:
-            steps[key] = _step(
-                key, _over(defaults, {"name": key, **with_variables(with_keywords(entry))}), values, entries
-            )
+            own = {"name": key, **with_variables(with_keywords(entry)), **for_all}
+            steps[key] = _step(key, _over(defaults, own), values, entries)
         except GraphError:
             raise
         except (TypeError, ValueError, DepalmaError) as error:
@@ -125,6 +126,8 @@ def _over(lower: Mapping[str, Any], upper: Mapping[str, Any]) -> dict[str, Any]:
 def _step(name: str, entry: Mapping[str, Any], parameters: Mapping[str, str], names: Mapping[str, object]) -> Step:
     """Returns a step, given its keywords with their defaults. Errors: TypeError, ValueError, DepalmaError."""
     options, used = with_values(entry, parameters)
+    if options.get("reuse") is False:  # It runs in any case.
+        options.pop("no_reuse", None)
     in_scratch, command = options.pop("in_scratch", None), options.pop("command", None)
     if is_line := isinstance(command, str) and bool(command):
         command = [command]

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, Unpack
+from typing import Any, Unpack
 
 import msgspec
 
@@ -15,35 +14,11 @@ from depalma.client.functions import Function
 from depalma.client.jobs.handles import JobHandle
 from depalma.client.results.job_results import JobResults
 from depalma.client.submission import map_jobs, specs, submitting
-from depalma.client.submission.job_fields import NamedDependency
-from depalma.client.submission.job_inputs import split_inputs
+from depalma.client.submission.graph_dependencies import GraphError, Named, Step, resolved, split_dependencies
 from depalma.client.submission.specs import JobOptions, PreparedJob
-from depalma.errors import DepalmaError
-from depalma.model import Dependency
 from depalma.model.data.submit_directory import needs_other_directory
-from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS, GraphStep
-from depalma.model.submission.best_tasks import split_best
+from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS
 from depalma.model.submission.reuse import ReuseForecast
-from depalma.model.text.names import normalised
-
-_WHENS = ("ok", "fail", "any")
-
-
-class _Named(NamedTuple):
-    """A `Dependency` on a job of the same graph."""
-
-    job: str
-    when: Any = "ok"
-    each: bool = False
-    files: str = ""
-
-
-#: A job, and what it waits for within its graph.
-Step = tuple[PreparedJob, list[_Named]]
-
-
-class GraphError(DepalmaError, ValueError):
-    """A graph that cannot be submitted, and why."""
 
 
 class JobGraph:
@@ -102,7 +77,7 @@ class JobGraph:
         calls = functions.one_call_each(items, *more, strict=strict)
         return self._add(name, specs.function_job(fn, calls, is_map=True, options=options_left), dependencies)
 
-    def _add(self, name: str, prepared: PreparedJob, dependencies: list[_Named]) -> str:
+    def _add(self, name: str, prepared: PreparedJob, dependencies: list[Named]) -> str:
         if name in self._jobs:
             raise GraphError(f"{name}: there are two jobs of this name")
         if len(self._jobs) >= MAX_GRAPH:
@@ -162,93 +137,3 @@ def expect_notices(core: ClientCore, jobs: Iterable[PreparedJob], ids: Iterable[
             continue
         core.stream.notices.expect(job, prepared.echo, prepared.spec)
         core.stream.watch(job, JobResults(job))
-
-
-def split_dependencies(name: str, options: dict[str, Any]) -> tuple[list[_Named], dict[str, Any]]:
-    """Separates a job's dependencies on names in the graph from its options.
-
-    Returns both; dependencies on ids stay in the options.
-    """
-    dependencies: list[_Named] = []
-    for option in ("after", "after_each"):
-        given = options.pop(option, ())
-        others = []
-        for one in given if isinstance(given, list | tuple | set | frozenset) else (given,):
-            text, _, when = one.rpartition(":") if isinstance(one, str) and ":" in one else (one, "", "ok")
-            if isinstance(text, str) and not text.isdigit():
-                if when not in _WHENS:
-                    raise GraphError(
-                        f"{name}: {option}: {one!r} given; allowed: a name, or NAME:ok, NAME:fail, NAME:any"
-                    )
-                dependencies.append(_Named(normalised(text), when, option == "after_each"))
-            else:
-                others.append(one)
-        if others:
-            options[option] = others
-    try:
-        options["inputs"], sources = split_inputs(options.get("inputs"))
-    except ValueError as error:
-        raise GraphError(f"{name}: {error}") from error
-    for source in sources:
-        if re.fullmatch(r"[0-9]+(\.[0-9]+)?", split_best(source.job)[0]):
-            options["inputs"].append(f"job:{source.job}={source.directory}")
-        else:
-            dependencies.append(_Named(normalised(source.job), files=source.directory))
-    options.setdefault("name", name)
-    return dependencies, options
-
-
-def resolved(prepared_jobs: Mapping[str, Step], graph: str = "") -> dict[str, PreparedJob]:
-    """Returns the jobs with the names in their dependencies replaced by positions in the graph, which are -1, -2 and so
-    on.
-
-    Errors: GraphError.
-    """
-    positions = {normalised(name): -1 - position for position, name in enumerate(prepared_jobs)}
-    if len(positions) < len(prepared_jobs):
-        raise GraphError(f"two of the names {list(prepared_jobs)!a} are the same but for how their accents are coded")
-    jobs = {}
-    for name, (prepared, dependencies) in prepared_jobs.items():
-        after = []
-        for other in dependencies:
-            job, task, best = _job_and_task(other.job, positions) if other.files else (other.job, None, None)
-            if job not in positions:
-                where = f"{name}: {'inputs' if other.files else 'after'}"
-                raise GraphError(f"{where}: there is no {other.job!r} in the graph; allowed: {', '.join(positions)}")
-            after.append(Dependency(positions[job], other.when, other.each, other.files, task=task, best=best))
-        after[:0] = (_in_graph(name, one, positions) for one in prepared.spec.after)
-        step = GraphStep(
-            name=graph, step=name, parameters=prepared.spec.graph.parameters if prepared.spec.graph else {}
-        )
-        spec = msgspec.structs.replace(prepared.spec, after=tuple(after), graph=step)
-        jobs[name] = msgspec.structs.replace(prepared, spec=spec)
-    return jobs
-
-
-def _in_graph(step: str, one: Dependency, positions: Mapping[str, int]) -> Dependency:
-    """Resolves the name in `checkpoint: ckpt=job:NAME` to a job of the graph, which takes precedence over an earlier
-    job of that name. The name in `each_file` must be of the graph, like those of inputs. Errors: GraphError.
-    """
-    if isinstance(one, NamedDependency) and one.gives_tasks:
-        if normalised(one.name) not in positions:
-            raise GraphError(
-                f"{step}: each_file: there is no {one.name!r} in the graph; allowed: {', '.join(positions)}"
-            )
-        return Dependency(positions[normalised(one.name)], gives_tasks=True)
-    if isinstance(one, NamedDependency) and one.checkpoint:
-        name, task, best = _job_and_task(normalised(one.name), positions)
-        if name in positions:
-            return Dependency(positions[name], one.when, checkpoint=True, checkpoint_task=task, best=best)
-    return one
-
-
-def _job_and_task(text: str, names: Mapping[str, int]) -> tuple[str, int | None, str | None]:
-    """Splits `NAME`, `NAME.TASK` or `NAME.best:ORDER` into job, task and order.
-
-    A job that is named `lr0.1` takes precedence over task 1 of `lr0`.
-    """
-    if text in names:
-        return text, None, None
-    name, best = split_best(text)
-    match = re.fullmatch(r"(.+)\.([0-9]{1,9})", text) if best is None else None
-    return (name, None, best) if match is None else (match[1], int(match[2]), None)

@@ -12,8 +12,9 @@ from depalma.client.jobs.named_jobs import spare_sources
 from depalma.client.project.client_projects import ClientProjects
 from depalma.client.project.request import PROJECT_KEYS
 from depalma.client.routes import submissions
+from depalma.client.submission.graph_dependencies import GraphError, resolved
 from depalma.client.submission.graph_files import read_graph
-from depalma.client.submission.graphs import GraphError, placed, resolved
+from depalma.client.submission.graphs import placed
 from depalma.client.submission.specs import PreparedJob
 from depalma.client.submission.submitting import stored
 from depalma.ctl.render.output import show_ids, show_value
@@ -75,12 +76,9 @@ def _read(ctx: click.Context, session: CliSession, path: str) -> dict[str, Prepa
         typed["stdin"] = read_stdin("-")
     try:
         name, steps = read_graph(path, parameters, typed, both)
-    except GraphError as error:
-        raise click.UsageError(str(error), ctx) from error
-    try:
         return resolved(steps, name)
     except GraphError as error:
-        raise click.UsageError(f"{path}: {error}", ctx) from error
+        raise click.UsageError(f"{path}: {str(error).removeprefix(f'{path}: ')}", ctx) from error
 
 
 def _keywords(session: CliSession, options: Mapping[str, Any]) -> dict[str, Any]:

@@ -8,6 +8,7 @@ from typing import Any
 
 import click
 
+from depalma.client.jobs.named_jobs import step_of
 from depalma.client.routes import job_control
 from depalma.client.routes import jobs as job_routes
 from depalma.client.submission.job_fields import as_changes, fields_of
@@ -107,15 +108,10 @@ def retry(session: CliSession, /, jobs: tuple[list[str], ...], yes: bool, **opti
 
     A job keeps its old project and inputs. To take your edits, use `submit --like JOB` with --project or --input.
     """
-    from depalma.client.jobs.named_jobs import step_of
     from depalma.client.jobs.outdated_inputs import notes_on_inputs
     from depalma.client.jobs.outdated_projects import notes_on_edits
 
     fields = {"changes": _changes(session, jobs, options), "cancelled": True}
-    for graph in (one for one in jobs if isinstance(one, ids.Graph)):
-        chosen = set(graph)
-        steps = listed((step_of(job) for job in graph.steps if str(job["id"]) in chosen), limit=10)
-        session.narrate(clean(f"the retry of {graph.name} begins at: {steps}"))
     retried = _control(session, "retry", jobs, "retried", fields, yes=yes)
     for note in (*session.run(notes_on_edits(retried)), *session.run(notes_on_inputs(retried))):
         session.warn(clean(note))
@@ -194,9 +190,11 @@ def _control(
         show_value(session, {"changed": changed, "unchanged": unchanged}, [], key="changed")
         return changed
     show_ids(session, changed)
-    if causes := answer.get("causes"):
-        session.narrate(f"the cause was a failure in {_named(causes)}, so the retry begins there")
-        numbers = causes
+    steps = {job["id"]: step_of(job) for one in jobs if isinstance(one, ids.Graph) for job in one.steps}
+    if action == "retry" and (steps or "instead" in answer):
+        numbers = answer.get("instead", numbers)
+        names = (f"step {steps[job]}" if job in steps else f"job {job}" for job in numbers)
+        session.narrate(clean(f"the retry begins at {listed(names, limit=10)}"))
     dependents = sorted(set(changed) - set(numbers))
     if changed:
         also = f", with the dependent {_named(dependents)}" if dependents else ""

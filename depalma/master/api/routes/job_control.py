@@ -82,7 +82,7 @@ class JobsChanged(Struct, frozen=True, omit_defaults=True):
     function_jobs: list[FunctionJob] = []  #: of a retry: those among the changed jobs that call a function
     not_done: list[str] = []  #: why the other jobs that were named have not changed
     storing: list[int] = []  #: of `keep`: their files are still being stored; ask to keep them again until none is left
-    causes: list[int] = []  #: of a retry: the failed jobs that were retried in place of named ones
+    instead: list[int] = []  #: of a retry that went back to earlier failures: the jobs that it took as named
 
 
 class JobsCancelled(Struct, frozen=True, omit_defaults=True):
@@ -139,8 +139,8 @@ async def retry(api: Api, request: web.Request) -> web.StreamResponse:
     wanted: JobsToRetry = checked(await api.parsed(request, _RETRY))
     named = [job for job in map(api.state.jobs.get, wanted.jobs) if job and api.caller.may_control(job)]
     causes, revived = await in_slices(failed_before(api.state, named if wanted.cancelled else [], of_same_user=True))
-    causes = sorted(set(causes).difference(wanted.jobs))
-    wanted = replace(wanted, jobs=(*causes, *(job for job in wanted.jobs if job not in revived)))
+    if causes:
+        wanted = replace(wanted, jobs=tuple(sorted({*causes, *wanted.jobs} - revived)))
     _check_keeping(api, wanted)
     jobs = [api.state.jobs[job] for job in wanted.jobs if job in api.state.jobs]
     cancelled = [job for job in jobs if wanted.cancelled and was_cancelled(job)]
@@ -150,7 +150,7 @@ async def retry(api: Api, request: web.Request) -> web.StreamResponse:
     )
     changes = _as_stored(api, wanted.changes)
     command = RetryJobs(idempotency_key(request), wanted.jobs, now(), wanted.by, changes, cancelled=bool(cancelled))
-    return await _done(api, request, "retry", command, causes)
+    return await _done(api, request, "retry", command, instead=wanted.jobs if causes else ())
 
 
 def _running_again(api: Api, asked: Sequence[int], changed: Sequence[int]) -> list[int]:
@@ -243,7 +243,7 @@ def checked[T: (JobsToControl, JobsToSuspend, JobsToSet, JobsToRetry)](wanted: T
 
 
 async def _done(
-    api: Api, request: web.Request, action: str, command: _Command, causes: Sequence[int] = ()
+    api: Api, request: web.Request, action: str, command: _Command, instead: Sequence[int] = ()
 ) -> web.StreamResponse:
     """Commits a log command on jobs. Replies with those that changed, why others did not, and any warnings."""
     if (answer := await previewed(api, request, lambda: _preview(api, action, command), action)) is not None:
@@ -252,7 +252,7 @@ async def _done(
     done = await _outcome(api, action, command, applied)
     if action == "cancel":
         return api.reply(request, JobsCancelled(done.changed, done.not_done), version=applied.version)
-    return api.reply(request, replace(done, causes=[*causes]), version=applied.version)
+    return api.reply(request, replace(done, instead=[*instead]), version=applied.version)
 
 
 async def _outcome(api: Api, action: str, command: _Command, applied: Applied) -> JobsChanged:

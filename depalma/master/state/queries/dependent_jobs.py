@@ -105,7 +105,7 @@ def _let_down_by(state: ClusterState, job: Job) -> Iterator[Job]:
     """Yields the jobs whose success a cancelled job, or its cancelled tasks, have waited for in vain."""
     is_whole = job.cancelled_for is not None
     for one in job.spec.after if is_whole or (job.tally[CANCELLED] and not job.cancelled) else ():
-        source = state.jobs.get(one.job)
+        source = state.jobs.get(one.job) if one.best is None else None  # Another entry has the condition of the best.
         if source and one.when == "ok" and (is_whole or one.each) and not is_met_by(one, end_of(source, one.task)):
             yield source
 
