@@ -47,7 +47,8 @@ from depalma.client.results.task_outcome import Downloaded, error_of, value_of
 from depalma.client.sessions import exec
 from depalma.client.sessions.exec import ExecResult
 from depalma.client.submission import map_jobs, option_checks, sources, specs, submitting
-from depalma.client.submission.graphs import JobGraph, expect_notices, resolved, with_projects
+from depalma.client.submission.graph_dependencies import resolved
+from depalma.client.submission.graphs import JobGraph, expect_notices, with_projects
 from depalma.client.submission.specs import JobOptions
 from depalma.common.request_trace import RequestTrace, noting
 from depalma.common.security.trust import verifying

@@ -306,7 +306,8 @@ def _given_to_readers(spec: JobSpec) -> set[str]:
     if spec.graph is None or spec.kind != "command":
         return set()
     own = spec.each_file.tree if spec.each_file and not (spec.each_file.data or giver_of(spec)) else None
-    return {payload.digest for payload in (spec.inputs, spec.stdin, spec.arguments, own) if payload}
+    data = (one.tree for one in data_versions_of(spec) if one.user == spec.user)  # Others' are not theirs to pass on.
+    return {payload.digest for payload in (spec.inputs, spec.stdin, spec.arguments, own, *data) if payload}
 
 
 def owner_of(job: Job) -> Owner:

@@ -16,7 +16,7 @@ from depalma.client.methods.hosts import HostMethods
 from depalma.client.methods.jobs import JobMethods, ids_of
 from depalma.client.methods.webhooks import WebhookMethods
 from depalma.client.submission import map_jobs, specs
-from depalma.client.submission.graphs import GraphError
+from depalma.client.submission.graph_dependencies import GraphError
 from depalma.errors import ConfigError
 from tests.unit.graph_files import specs_of
 

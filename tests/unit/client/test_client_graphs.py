@@ -8,9 +8,10 @@ from pathlib import Path
 import pytest
 
 from depalma.client.submission import specs
+from depalma.client.submission.graph_dependencies import GraphError, resolved
 from depalma.client.submission.graph_entries import KEYWORDS
 from depalma.client.submission.graph_files import GraphFile
-from depalma.client.submission.graphs import GraphError, JobGraph, resolved
+from depalma.client.submission.graphs import JobGraph
 from depalma.common.files import yaml_files
 from depalma.model import Dependency
 from depalma.model.jobs import OPTIONS

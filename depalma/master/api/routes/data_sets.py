@@ -177,8 +177,10 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
         await _check_can_add(api, name, force=force)
     name, has_version, version = name.partition("@")
     data_set = await stored_version(api, name, version) if has_version else find_data_set(api.state, name)
-    check_reader(api, data_set)
-    return api.reply(request, _view(api, data_set))
+    # The readers of a graph get the versions that it has used.
+    if api.caller.role != "user" or not await api.services.blobs.readers.may_read(api.caller, data_set.tree.digest):
+        check_reader(api, data_set)
+    return api.reply(request, replace(_view(api, data_set), tree=data_set.tree))
 
 
 async def change(api: Api, request: web.Request) -> web.StreamResponse:
