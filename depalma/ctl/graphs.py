@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from depalma.client.jobs.named_jobs import has_failed, step_of
+from depalma.client.jobs.graph_steps import has_failed, step_of
 from depalma.ctl.render.job_table import remark, running_time
 from depalma.ctl.render.output import Column, show_rows
 from depalma.ctl.render.text_format import clean, listed

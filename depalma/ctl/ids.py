@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
+from depalma.client.jobs.graph_steps import Action, chosen_for
 from depalma.client.routes import jobs as job_routes
 from depalma.ctl.option_values import AnyType
 from depalma.model.submission.job_names import is_job_name
@@ -19,7 +20,6 @@ from depalma.model.text.id_lists import parse_ids
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
-    from depalma.client.jobs.named_jobs import Action
     from depalma.client.routes.json_types import JobViewJson, TaskViewJson
     from depalma.ctl.session import CliSession
 
@@ -66,7 +66,7 @@ class JobType(AnyType):
         """Returns a converted value as if ids had been typed for names and `last`. Errors: Rejected."""
         if not isinstance(value, _Named):
             return _without_last(session, value)
-        from depalma.client.jobs.named_jobs import chosen_for, find_graph
+        from depalma.client.jobs.named_jobs import find_graph
 
         # A name may have blanks, so only commas separate the entries of a list with names.
         parts = value.text.split(",") if self.is_list else [value.text]

@@ -235,3 +235,24 @@ async def test_readers_outlive_the_leader_but_not_their_user(lab: Lab) -> None:
     lab.admin.remove_user("dan")
     dan = lab.add("dan")
     assert open_ways(ways) == set()
+
+
+def test_the_readers_of_a_graph_get_the_versions_of_its_users_own_data(lab: Lab) -> None:
+    ann = lab.ann
+    ann.add_data("used", lab.records("used"))
+    lab.cy.add_data("borrowed", lab.records("borrowed"))
+    lab.cy.set_data("borrowed", readers=["ann"])
+    ann.command(["true"], data="used", readers="bob").wait(60)
+    lab.ctl("bob", "data", "get", "used", lab.folder / "outside of a graph", code=5)
+    graph = ann.graph("handed")
+    graph.command("step", ["true"], data=["used", "borrowed"])
+    job = graph.submit()["step"].wait(60)
+    ann.add_data("used", lab.records("used later"))
+    lab.ctl("ann", "set", "handed", "--readers", "bob")
+
+    assert list(lab.bob.steps(f"graph:{job.id}")) == ["step"]
+    assert SECRET in fetched(lab, "bob", "data", "get", "used@1")
+    for name in ("used", "borrowed"):
+        lab.ctl("bob", "data", "get", name, lab.folder / "refused", code=5)
+    lab.ctl("ann", "set", "handed", "--readers", "")
+    lab.ctl("bob", "data", "get", "used@1", lab.folder / "taken back", code=3)

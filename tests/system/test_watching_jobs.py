@@ -41,13 +41,15 @@ def test_python_cancels_tasks_by_the_ids_of_the_command_line(client: Client) -> 
 
 
 def test_a_retry_that_is_cancelled_at_once_fails(client: Client, ctl: Ctl, tmp_path: Path) -> None:
-    first = client.command(["test", "-e", str(tmp_path / "mended")])
-    second = client.command(["true"], after=first.id).wait(60)
+    first = client.command(["test", "-e", str(tmp_path / "mended")], hold=True)
+    second = client.command(["true"], after=first.id)
+    first.cancel()
     said = ctl("retry", str(second.id), code=5).stderr
     assert f"job {second.id} cannot run again" in said
     assert "retried" not in said
     (tmp_path / "mended").touch()
     ctl("retry", str(first.id))
+    first.release()
     assert client.job(second.id).wait(60).state == "succeeded"
 
 

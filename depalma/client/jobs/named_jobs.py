@@ -5,13 +5,13 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Literal
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 from msgspec.structs import asdict, replace
 
 from depalma.client.api_call import ApiCall
-from depalma.client.connecting.login import log_warning
+from depalma.client.jobs.graph_steps import Action, chosen_for, not_one_job, step_of
 from depalma.client.routes import jobs as job_routes
 from depalma.client.routes import storage as storage_routes
 from depalma.client.submission.job_fields import NamedDependency
@@ -20,14 +20,9 @@ from depalma.model.attempts.in_task import AGENT_SOCKET, own_attempt
 from depalma.model.jobs import Dependency, merged_dependencies
 from depalma.model.submission.best_tasks import best_text, split_best
 from depalma.model.submission.job_names import GRAPH_PREFIX, is_job_name
-from depalma.model.text.id_lists import ids_text
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson, NamedJobJson
-
-#: What is to be done with the jobs of a graph. `change` stands for all other actions that change jobs.
-Action = Literal["read", "change", "set", "retry"]
-_LISTED = 20
 
 
 def _named(text: str) -> ApiCall[NamedJobJson]:
@@ -50,11 +45,6 @@ def _steps(first_job: int) -> ApiCall[list[JobViewJson]]:
     return (yield from job_routes.job_list({"graph": first_job, "all": 1}))["jobs"][::-1]
 
 
-def step_of(job: JobViewJson) -> str:
-    """Returns a job's key in its graph, or else its name."""
-    return job["graph"]["step"] if job["graph"] else job["name"]
-
-
 def find_graph(text: str) -> ApiCall[list[JobViewJson] | None]:
     """Returns the jobs of the graph that a text stands for; None if it stands for none."""
     found = (yield from newest_named(text)) if is_job_name(text) else None
@@ -65,35 +55,6 @@ def find_steps(graph: str) -> ApiCall[dict[str, int]]:
     """Returns the ids of a graph's jobs by their steps. Errors: Rejected (unknown_job)."""
     found = yield from _named(GRAPH_PREFIX + graph.removeprefix(GRAPH_PREFIX))
     return {step_of(job): job["id"] for job in (yield from _steps(found["job"]))}
-
-
-def chosen_for(action: Action, steps: list[JobViewJson], warn: Callable[[str], None] = log_warning) -> list[int]:
-    """Returns the jobs of a graph that an action is to name. Errors: Rejected if there is nothing to retry."""
-    if action != "read" and (live := [job for job in steps if not job["archived"]]):
-        if action == "set" and (archived := [job["id"] for job in steps if job["archived"]]):
-            warn(f"these jobs of the graph are in the archive, and cannot be changed: {ids_text(archived)}")
-        steps = live
-    ids = {job["id"] for job in steps}
-    if action == "retry":  # What another step has cancelled comes back with that step.
-        steps = [
-            job for job in steps if has_failed(job) or (job["tasks"]["cancelled"] and job["cancelled_for"] not in ids)
-        ]
-        if not steps:
-            raise Rejected(
-                "no step of this graph has failed or was cancelled; to repeat it, submit it again", code="rejected"
-            )
-    return [job["id"] for job in steps]
-
-
-def has_failed(job: JobViewJson) -> bool:
-    """Returns whether a task of a job has failed, even if others still run."""
-    return bool(job["tasks"]["failed"] or job["tasks"]["lost"])
-
-
-def not_one_job(text: str, steps: list[JobViewJson]) -> Rejected:
-    """Returns the error for a graph's name where one job is needed."""
-    some = ", ".join(f"{step_of(job)} ({job['id']})" for job in steps[:_LISTED]) + ", …" * (len(steps) > _LISTED)
-    return Rejected(f"{text} is a graph, but one job is needed here; its steps are {some}", code="bad_field")
 
 
 def _one_job(text: str, found: NamedJobJson) -> ApiCall[int]:

@@ -250,6 +250,11 @@ class WhyWaiting(Struct, frozen=True, kw_only=True):
     causes: list[JobView] = []  #: the first earlier jobs whose failures have cancelled it or its tasks
 
 
+class NamedJob(Struct, frozen=True):
+    job: int  #: of a graph, the first
+    is_graph: bool = False  #: `GET /v1/jobs?all=1&graph=JOB` then lists its jobs
+
+
 class QueuePage(Struct, frozen=True):
     total: int
     offset: int

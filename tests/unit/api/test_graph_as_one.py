@@ -81,7 +81,7 @@ async def test_retry_goes_to_the_step_that_failed(failed: Any, lab: Lab, name: s
     assert "job 4 retried, with the dependent jobs 2, 5" in await ctl(lab, f"retry {name} --memory 1G")
     assert [job for job in range(2, 7) if not failed[job].is_final] == [PLOT, TRAIN, CHECK]
     assert [job.id for job in failed.values() if job.spec.memory_bytes] == [TRAIN]
-    assert "no step of this graph has failed" in await ctl(lab, "retry fig", code=5)
+    assert "no step has failed" in await ctl(lab, "retry fig", code=5)
 
 
 async def test_a_graph_with_archived_steps(failed: Any, lab: Lab, bench: Any) -> None:

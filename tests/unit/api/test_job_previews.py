@@ -54,6 +54,9 @@ async def test_an_action_is_offered_and_previewed_just_if_it_changes_the_job(ben
         preview = await bench.post(f"{path}?dry_run=1", body)
 
         assert state.version == version
+        if action == "retry" and (causes := (await bench.get(f"/v1/jobs/{job}/why"))["causes"]):
+            assert {cause["id"] for cause in causes} <= set(preview["jobs"]), "the retry goes to the earlier failures"
+            continue
         assert (job in preview["jobs"], bool(preview["will"]), not preview["will_not"]) == (is_offered,) * 3
         if "retry that job too" in str(preview["will_not"]):
             assert "cannot run again" in (await bench.post(path, body, 409))["detail"]

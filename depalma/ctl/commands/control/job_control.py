@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from depalma.client.jobs.named_jobs import step_of
+from depalma.client.jobs.graph_steps import step_of
 from depalma.client.routes import job_control
 from depalma.client.routes import jobs as job_routes
 from depalma.client.submission.job_fields import as_changes, fields_of

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from depalma.client.jobs.named_jobs import not_one_job, step_of
+from depalma.client.jobs.graph_steps import not_one_job, step_of
 from depalma.client.routes import job_reports
 from depalma.client.routes import jobs as job_routes
 from depalma.ctl import failures, ids

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from depalma.client.api_call import ApiCall
-from depalma.client.jobs.named_jobs import step_of
+from depalma.client.jobs.graph_steps import step_of
 from depalma.client.output.task_output import BOTH, INCOMPLETE, AttemptOutput, Line, Search, WholeOutput
 from depalma.client.routes import job_output
 from depalma.client.routes import jobs as job_routes

@@ -6,7 +6,6 @@ import contextlib
 import re
 
 from aiohttp import web
-from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.master.api.access import own_names
@@ -17,13 +16,9 @@ from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.routes.job_listing import live_jobs
 from depalma.master.jobarchive.archive import ArchivePaused
 from depalma.master.state.queries.job_matches import JobQuery
+from depalma.model.api.job_views import NamedJob
 from depalma.model.jobs import GraphStep
 from depalma.model.submission.job_names import GRAPH_PREFIX, is_job_name
-
-
-class NamedJob(Struct, frozen=True):
-    job: int  #: of a graph, the first
-    is_graph: bool = False  #: `GET /v1/jobs?all=1&graph=JOB` then lists its jobs
 
 
 async def find(api: Api, request: web.Request) -> web.StreamResponse:
