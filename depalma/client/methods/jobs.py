@@ -15,7 +15,8 @@ from depalma.client.connecting.login import login_name
 from depalma.client.decoding import decoded, decoded_rows
 from depalma.client.jobs import calls
 from depalma.client.jobs import changes as job_changes
-from depalma.client.jobs.named_jobs import Action, chosen_for, find_graph, find_job, find_jobs, find_task
+from depalma.client.jobs.graph_steps import Action, chosen_for
+from depalma.client.jobs.named_jobs import find_graph, find_job, find_jobs, find_task
 from depalma.client.jobs.ranking import fetch_ranking, flat_table
 from depalma.client.options import ChangeOptions
 from depalma.client.output import notebook_display as display

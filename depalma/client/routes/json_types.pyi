@@ -948,7 +948,7 @@ class JobsChangedJson(TypedDict, total=False):
     function_jobs: list[FunctionJobJson]
     not_done: list[str]
     storing: list[int]
-    causes: list[int]
+    instead: list[int]
 
 class JobsFoundJson(TypedDict, total=False):
     total: int

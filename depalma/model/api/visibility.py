@@ -11,7 +11,16 @@ from enum import IntEnum
 
 from depalma.model.api.accounting import HostUse, JobUse
 from depalma.model.api.cluster_views import HostTask, PastJob, PastTask
-from depalma.model.api.job_views import HostObstacle, JobUsage, Measured, Obstacle, TaskMap, Timeline, WhyWaiting
+from depalma.model.api.job_views import (
+    HostObstacle,
+    JobUsage,
+    Measured,
+    NamedJob,
+    Obstacle,
+    TaskMap,
+    Timeline,
+    WhyWaiting,
+)
 from depalma.model.api.views import (
     Advice,
     Asked,
@@ -153,6 +162,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         "starts_about forecast outages verdict never_starts in_the_way refusal reuses causes",
         readers="warnings",
     ),
+    NamedJob: _seen_by(everybody="job is_graph"),
     Obstacle: _seen_by(everybody="id text count hosts"),
     HostObstacle: _seen_by(everybody="name detail"),
     EventView: _seen_by(everybody="index at kind job task host detail", readers="failure"),
