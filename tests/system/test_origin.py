@@ -50,8 +50,8 @@ def test_a_copied_figure_says_how_it_was_made(ctl, value, tmp_path):
         assert part in text
     assert "hush" not in text
 
-    (tmp_path / "part").write_text("b.txt\nb.txt\n")
-    assert [(step["id"], step["item"]) for step in value("origin", "part")["steps"]] == [
+    (tmp_path / "42").write_text("b.txt\nb.txt\n")
+    assert [(step["id"], step["item"]) for step in value("origin", "./42")["steps"]] == [
         (count, "b.txt"),
         (repeat, "b.txt"),
     ]

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from depalma.client.api_call import ApiCall
-from depalma.client.jobs.named_jobs import find_task, newest_named
+from depalma.client.jobs.named_jobs import find_graph, find_task, newest_named
 from depalma.client.routes import origin as origin_routes
 from depalma.errors import Rejected
 from depalma.model.submission.job_names import is_job_name
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import ResultOriginJson
+
+_ID = r"(last|[0-9]+)(\.[0-9]+)?"
 
 
 def find_origin(
@@ -24,15 +27,18 @@ def find_origin(
 
     While a file is searched, `tell` gets the number of tasks that remain. Errors: Rejected, OSError.
     """
-    if not isinstance(result, str) or (is_job_name(result) and os.path.isfile(result)):
+    if not isinstance(result, str) or (os.path.isfile(result) and not re.fullmatch(_ID, result)):
         try:
             return (yield from _of_file(result, tell))
         except Rejected as error:  # A job is named after its script, which is a file too.
-            if isinstance(result, str) and (namesake := (yield from newest_named(result))):
-                raise Rejected(
-                    f"{error}. For your job of this name, give its id: {namesake}", code=error.code
-                ) from None
-            raise
+            namesake = (yield from newest_named(result)) if isinstance(result, str) and is_job_name(result) else None
+            if namesake is None:
+                raise
+            what = f"graph of this name, write graph:{namesake['job']}" if namesake["is_graph"] else ""
+            what = what or f"job of this name, give its id: {namesake['job']}"
+            raise Rejected(f"{error}. For your {what}", code=error.code) from None
+    if steps := (yield from find_graph(result)):
+        return (yield from origin_routes.of_jobs([f"{steps[0]['id']}-{steps[-1]['id']}"]))
     try:
         job, task = yield from find_task(result)
     except Rejected as error:

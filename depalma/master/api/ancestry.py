@@ -65,7 +65,7 @@ async def jobs_behind(api: Api, results: Mapping[int, Tasks], most: int = MAX_GR
         for other in job.spec.after:
             if other.files or other.checkpoint or other.gives_tasks:
                 source = await find(other.job)
-                sources.append((other.job, source and await _givers(api, job, tasks, other, source)))
+                sources.append((other.job, await _givers(api, job, tasks, other, source) if source else None))
         one.takes.update(source_id for source_id, _ in sources)
         wanted += sources
     return list(_in_order(found, results))

@@ -29,7 +29,7 @@ _STANDINGS = {
 
 
 @command("origin", examples=("depalmactl origin figure.png", "depalmactl origin 42", "depalmactl origin 42.7 -o json"))
-@click.argument("result", metavar="FILE|JOB[.TASK]")
+@click.argument("result", metavar="FILE|JOB[.TASK]|GRAPH")
 @click.option("--output", "directory", metavar="DIR", help="Write the steps as a graph, with their code and inputs.")
 @click.option("--env", multiple=True, metavar="NAME", help="With --output, write the value of this variable too.")
 @click.pass_obj
