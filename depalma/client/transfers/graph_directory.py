@@ -150,9 +150,7 @@ class _Writer:
             raise NoStep("two of its inputs would have the same name")
         step["input"] += (_input(here, name) for name, here in pinned)
         if spec.stdin:
-            step["stdin"] = yield from self._inputs.file(
-                f"{self._names[self._job]}.stdin", (yield from _read(spec.stdin))
-            )
+            step["stdin"] = yield from self._inputs.file(f"{self._inputs.step}.stdin", (yield from _read(spec.stdin)))
         if not (code or step["input"] or spec.cwd) and re.match(r"\s*[^\s/]+/", typed_words(spec)[0]):
             step["in-scratch"] = True  # A program that lies here would make it run here.
         step |= {"project": code or [], "env": spec.env or []}
@@ -189,7 +187,7 @@ class _Writer:
         if not columns.names:
             return {"arguments": [list(row) if len(row) > 1 else row[0] for row in rows]} | keys
         sheet = _sheet(columns.names, rows, texts_of(typed_words(spec), {"by": by, "inputs": inputs}))
-        return {"csv": (yield from self._inputs.file(f"{self._names[self._job]}.csv", sheet))} | keys
+        return {"csv": (yield from self._inputs.file(f"{self._inputs.step}.csv", sheet))} | keys
 
     def _code(self, spec: JobSpec) -> ApiCall[str]:
         """Fetches the snapshot and the lock of a job, and returns their directory; empty if it has neither."""

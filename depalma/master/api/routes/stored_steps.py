@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import Any
 
 import msgspec
 from aiohttp import web
@@ -26,7 +27,7 @@ _STANDINGS = {
     "distant": "it is too far back for one graph",
 }
 #: What only a job's user sees. The readers of a graph get it too, since they are meant to have the whole.
-_OF_OWNER = {"inputs": None, "stdin": None, "arguments": None, "script": False, "each_file": None, "env": {}}
+_OF_OWNER: dict[str, Any] = dict.fromkeys(("inputs", "stdin", "arguments", "each_file")) | {"script": False, "env": {}}
 
 
 class StoredSteps(msgspec.Struct, frozen=True):
