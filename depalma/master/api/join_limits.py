@@ -20,7 +20,7 @@ from depalma.model.data.each_file import MAX_FILES, lacks_tasks, source_text
 
 def _joined_jobs(spec: JobSpec) -> set[int]:
     """Returns the jobs of which a job takes the files of all tasks together."""
-    return {one.job for one in spec.after if (one.files or one.gives_tasks) and not one.each and one.task is None}
+    return {one.job for one in spec.after if (one.files or one.gives_tasks) and one.is_on_whole_job}
 
 
 async def check_limits(api: RequestContext, spec: JobSpec, graph: Sequence[JobSpec]) -> None:
