@@ -117,7 +117,7 @@ def find_fetch_and_repeat_the_best(ann: Terminal, work: Path) -> None:
     assert (work / "code/train.py").read_text() == TRAINING
 
     ann.run(f"run --name again --like {best}")
-    assert BEST_MODEL in ann.run("run --input job:again -- cat 1/model.txt")
+    assert BEST_MODEL in ann.run("run --input job:again -- cat 0.3/model.txt")
     assert "second recipe" in ann.run("run --input job:fit -- cat model.txt")
     assert "depalmactl rm " in ann.run("usage --users")
 

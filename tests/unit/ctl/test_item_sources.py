@@ -57,7 +57,7 @@ def paths_of(job: PreparedJob) -> list[list[str]]:
     [
         ("e {sample}", {"csv": "s.csv"}, "--csv s.csv CMD", "a_1 a_2 b_1"),
         ("e {site}", {"csv": "s.csv", "by": "sample"}, "--csv s.csv --by sample CMD", "a b"),
-        ("e {lane}", {"csv": "s.csv", "by": "{site}-{lane}"}, "--csv s.csv --by {site}-{lane} CMD", "north-1 north-2 south-1"),
+        ("e {lane}", {"csv": "s.csv", "by": "{1}-{lane}"}, "--csv s.csv --by {1}-{lane} CMD", "a-1 a-2 b-1"),
         (
             "e {site} {k}",
             {"csv": "s.csv", "arguments": {"k": [3, 5]}, "by": "{site}_{k}"},
@@ -80,13 +80,13 @@ def test_python_and_map_have_the_same_tasks(line: str, options: dict[str, Any], 
 
     assert (result.stdout.splitlines(), result.stderr) == (lines_of(job), "")
     assert names_of(job) == names
-    assert job.spec.count == len(lines_of(job)) and not job.note
+    assert (job.spec.count, job.note) == (len(lines_of(job)), "")
 
 
 @pytest.mark.parametrize(
     ("line", "options", "message"),
     [
-        ("e {lane}", {"by": "sample"}, "{lane} has no single value for the task 'a': it is '1' in row 1, and '2' in row 2"),
+        ("e {lane}", {"by": "sample"}, "no single value for the task 'a': it is '1' in row 1, and '2' in row 2"),
         ("e", {"by": "sample"}, "{lane} has no single value"),
         ("e {site}", {"by": "sample", "inputs": ["{first}=x"]}, "{first} has no single value"),
         ("e {site}", {"by": "sample", "env": {"A": "{2}"}}, "{lane} has no single value"),
@@ -112,7 +112,8 @@ def test_refused(line: str, options: dict[str, Any], message: str) -> None:
 def test_a_group_keeps_only_the_cells_in_which_its_rows_agree() -> None:
     job = job_of("e {site}", csv="s.csv", by="sample")
 
-    assert job.spec.columns and job.spec.columns.mixed == (1, 3, 4)
+    assert job.spec.columns
+    assert job.spec.columns.mixed == (1, 3, 4)
     assert b"raw" not in b"".join(job.arguments or ())
 
 
@@ -148,7 +149,8 @@ def test_a_header_that_no_name_confirms_is_named() -> None:
 def test_a_pattern_that_the_shell_has_expanded_is_refused() -> None:
     result = CliRunner().invoke(cli, ["map", "--dry-run", "--each-file", "raw/a1.fq", "raw/a2.fq", "wc {}"])
 
-    assert result.exit_code == 2 and "a pattern in quotes" in result.stderr
+    assert result.exit_code == 2
+    assert "a pattern in quotes" in result.stderr
 
 
 def test_only_changed_files_are_read_again_whichever_step_has_read_them(monkeypatch: pytest.MonkeyPatch) -> None:
