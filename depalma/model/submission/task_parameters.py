@@ -156,6 +156,9 @@ def _of_command(spec: JobSpec, argument: str) -> tuple[list[_Parameter], list[_P
     variables = {f"_{place}": value for place, value in enumerate(row, 1)}
     columns = list(variables)
     headings = {column: heading for column, heading in zip(columns, layout.names, strict=False) if heading}
+    if layout.mixed:  # The task of a group has no value in these columns.
+        columns = [column for place, column in enumerate(columns) if place not in layout.mixed]
+        headings = {column: heading for column, heading in headings.items() if column in columns}
     is_named = isinstance(row, NamedRow)  # The cells have then counted in the job that this one follows.
     is_cut = argument.endswith(_CUT)  # The row may have more columns then, so its last one is unknown.
     width = min(layout.count, len(row) + 1) if is_cut else len(row)
