@@ -23,7 +23,6 @@ def test_a_file_and_its_job_show_the_same_steps(page, lab, tmp_path):  # noqa: F
         expect(first).to_contain_text(f"Reused from job {runs[0].id}, which ran at")
         expect(second).to_contain_text("sizes, version 1")
         assert axe_findings(page) == []
-        page.screenshot(path=f"/tmp/origin_c/{page.url[-1]}.png", full_page=True)
 
     visit(page, f"/jobs/{figure.id}")
     expect_steps()

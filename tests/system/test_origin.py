@@ -23,6 +23,7 @@ jobs:
 """
 
 
+@pytest.mark.long
 def test_a_copied_figure_says_how_it_was_made(ctl, value, tmp_path):
     (tmp_path / "corpus").mkdir()
     for name in ("a.txt", "b.txt"):
@@ -51,7 +52,7 @@ def test_a_copied_figure_says_how_it_was_made(ctl, value, tmp_path):
     assert "hush" not in text
 
     (tmp_path / "42").write_text("b.txt\nb.txt\n")
-    assert [(step["id"], step["item"]) for step in value("origin", "./42")["steps"]] == [
+    assert [(step["id"], *step["items"]) for step in value("origin", "./42")["steps"]] == [
         (count, "b.txt"),
         (repeat, "b.txt"),
     ]

@@ -1164,7 +1164,7 @@ class OriginStepJson(TypedDict, total=False):
     command: str
     tasks: TaskCountsJson
     indices: list[int] | None
-    item: str
+    items: list[str]
     argument: str
     parameters: dict[str, str]
     own_files: list[str]

@@ -38,14 +38,14 @@ class OriginStep(Struct, frozen=True, kw_only=True):
     command: str = ""  #: as it was typed, or the name of the function
     tasks: TaskCounts = TaskCounts()  #: of the whole job
     indices: tuple[int, ...] | None = None  #: the tasks that have gone into the result; None = all
-    item: str = ""  #: if that is one task: its name
-    argument: str = ""  #: and its cells or arguments, as one text
+    items: tuple[str, ...] = ()  #: the names of the first 100 of these, or of the job's only task
+    argument: str = ""  #: if that is one task: its cells or arguments, as one text
     parameters: dict[str, str] = {}  #: and these by name, with the options of its command
     own_files: tuple[str, ...] = ()  #: and the files that only it has got
     runs: tuple[OriginRun, ...] = ()
     data: tuple[DataVersion, ...] = ()
     each_file: str = ""  #: the pattern or the paths by which each task has got files of its own
-    inputs: Payload | None = None  #: the archive of its local input files
+    inputs: Payload | None = None  #: the archive of its local input files, for its owner
     input_names: tuple[str, ...] = ()  #: the first of these
     reads: tuple[str, ...] = ()  #: the paths that it has read in place
     cwd: str = ""  #: the directory of the host in which it has run; empty = a scratch directory

@@ -80,11 +80,13 @@ def _heading(step: OriginStepJson) -> str:
     """Returns `Job 7 align (alice): task 3 (liver) of 30, ran 2027-01-10 14:02:11 for 3m20s`."""
     if not step["state"]:
         return f"Job {step['id']}: {_STANDINGS[step['standing']]}"
-    total, indices, item = step["tasks"]["total"], step["indices"], step["item"] and f" ({step['item']})"
+    total, indices, names = step["tasks"]["total"], step["indices"], step["items"]
+    items = f" ({listed(names[:_LISTED])}{', …' * (len(names) > _LISTED)})" if names else ""
     if indices is None:
-        tasks = count(total, "task") + item if total != 1 or item else ""
+        tasks = count(total, "task") + items if total != 1 or items else ""
     else:
-        tasks = f"task {indices[0]}{item} of {total:,}" if len(indices) == 1 else f"{len(indices):,} of {total:,} tasks"
+        tasks = f"task {indices[0]}{items} of {total:,}" if len(indices) == 1 else ""
+        tasks = tasks or f"{len(indices):,} of {total:,} tasks{items}"
     state = "" if step["state"] == "succeeded" else f"job {step['state'].replace('_', ' ')}"
     runs = [_run_text(step, run) for run in step["runs"]]
     parts = (tasks, state, listed(filter(None, runs), limit=_LISTED), _STANDINGS.get(step["standing"]))
@@ -107,7 +109,7 @@ def _facts(step: OriginStepJson) -> list[tuple[str, str]]:
     inputs = [*(f"job {job}" for job in step["takes"]), *map(_data_text, step["data"]), *step["input_names"]]
     inputs += step["own_files"] or filter(None, [step["each_file"]])
     return [
-        ("Parameters", " ".join([*parameters, *{step["argument"]} - {step["item"], ""}])),
+        ("Parameters", " ".join([*parameters, *{step["argument"]} - {*step["items"], ""}])),
         ("Inputs", listed(inputs, limit=2 * _LISTED)),
         ("Read in place", listed(step["reads"])),
         ("Directory", step["cwd"]),

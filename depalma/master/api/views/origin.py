@@ -34,6 +34,7 @@ from depalma.model.submission.task_parameters import parameters_and_name
 
 #: How long one answer waits for arguments that only other masters have.
 _PATIENCE_S = 2.0
+_MAX_NAMES = 100
 
 
 async def origin(api: Api, request: web.Request) -> web.StreamResponse:
@@ -96,7 +97,9 @@ async def _step(api: Api, one: Ancestor, reader: ArgumentReader) -> OriginStep:
         return OriginStep(id=one.id, standing=one.standing)
     spec, everything = job.spec, range(job.first, job.first + job.total)
     tasks = everything if one.tasks is None else sorted(filter(job.has, one.tasks))
+    names = await files_names(api, job, list(tasks[:_MAX_NAMES])) if len(tasks) < max(2, job.total) else {}
     own = spec.each_file and spec.each_file.data  # Readers may know which version it is, and no more.
+    data = (*spec.data, DataVersion(own.name, own.version)) if own else spec.data
     step = OriginStep(
         id=job.id,
         standing=one.standing,
@@ -109,10 +112,11 @@ async def _step(api: Api, one: Ancestor, reader: ArgumentReader) -> OriginStep:
         command=command_of(spec),
         tasks=job.counts(),
         indices=None if len(tasks) == job.total else tuple(tasks),
+        items=tuple(names.values()),
         runs=await _runs(api, job, tasks),
-        data=(*spec.data, DataVersion(own.name, own.version, made_by=own.made_by)) if own else spec.data,
+        data=tuple(shown_to(Audience.READERS, one) for one in data),
         each_file=(spec.each_file.pattern or ", ".join(spec.each_file.paths)) if spec.each_file else "",
-        inputs=spec.inputs,
+        inputs=spec.inputs if api.caller.owns(job) else None,
         input_names=await input_names(api, spec.inputs),
         reads=spec.reads,
         cwd=spec.cwd,
@@ -124,9 +128,8 @@ async def _step(api: Api, one: Ancestor, reader: ArgumentReader) -> OriginStep:
     if len(tasks) != 1:
         return step
     parameters, argument = parameters_and_name(spec, await _argument(api, one, job, tasks[0], reader))
-    item = (await files_names(api, job, [tasks[0]])).get(tasks[0], "")
     files = tuple(map(escaped, await own_files(api, job, tasks[0])))
-    return replace(step, item=item, argument=argument, parameters=parameters, own_files=files)
+    return replace(step, argument=argument, parameters=parameters, own_files=files)
 
 
 async def _argument(api: Api, one: Ancestor, job: Job, index: int, reader: ArgumentReader) -> str:

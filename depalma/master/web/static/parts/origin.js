@@ -11,6 +11,7 @@ import { Card, Facts, jobLink, loaded, tags, taskLink, when } from "./layout.js"
 
 /** More would not be readable in a picture. */
 export const MAX_STEPS = 100;
+const MAX_NAMES = 10;
 const STANDINGS = {
   removed: "Its files were removed.",
   archived: "It is only in the archive, which has no local inputs, variables or futures.",
@@ -23,9 +24,10 @@ const code = (text) => text && html`<code>${text}</code>`;
 const jobLinks = (ids) =>
   ids.length > 0 && html`<p class="names">${ids.map((id) => html`<a href=${href(`/jobs/${id}`)}>Job ${id}</a>`)}</p>`;
 
-function tasksFact({ id, tasks: { total }, indices, item }) {
+function tasksFact({ id, tasks: { total }, indices, items }) {
+  const item = items.slice(0, MAX_NAMES).join(", ") + (items.length > MAX_NAMES ? ", …" : "");
   if (indices?.length === 1) return html`${taskLink(`${id}.${indices[0]}`)}${item && ` (${item})`}, one of ${number(total)}`;
-  return indices ? `${number(indices.length)} of ${number(total)}` : item || (total > 1 && number(total));
+  return indices ? `${number(indices.length)} of ${number(total)}${item && ` (${item})`}` : item || (total > 1 && number(total));
 }
 
 function runFact({ id, runs }) {
@@ -58,7 +60,7 @@ function Step({ step, steps }) {
   const facts = {
     Command: code(step.command),
     Tasks: tasksFact(step),
-    Parameters: code([...ofGraph, step.argument !== step.item && step.argument].filter(Boolean).join(" ")),
+    Parameters: code([...ofGraph, step.argument !== step.items[0] && step.argument].filter(Boolean).join(" ")),
     "Takes from": jobLinks(step.takes),
     "Data sets": step.data.map(dataText).join("; "),
     Files: tags([...step.input_names, ...(step.own_files.length ? step.own_files : [step.each_file].filter(Boolean))]),
@@ -96,7 +98,7 @@ export function JobOrigin({ job }) {
   const mayTake = job.after?.length > 0 || job.asked?.data?.length > 0 || job.asked?.options?.some(({ field }) => field === "each_file");
   const view = useFetched(mayTake && "/v1/origin", { jobs: job.id, limit: MAX_STEPS }, job.state);
   if (!view.error && !(view.data?.steps.length > 1)) return null;
-  // The page draws the job's dependencies already. Only a data set leads to jobs that are not among them.
-  const show = ({ steps }) => html`<${Steps} steps=${steps} isDrawn=${steps.some(({ data }) => data.some((one) => one.made_by))} />`;
+  // The page draws the job's dependencies already. Only a data set may lead to jobs that are not among them.
+  const show = ({ steps }) => html`<${Steps} steps=${steps} isDrawn=${steps.some(({ data }) => data.length > 0)} />`;
   return html`<${Card} title="How it was made" command=${ctl("origin", job.id)}>${loaded(view, show)}<//>`;
 }
