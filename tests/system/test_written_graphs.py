@@ -142,7 +142,7 @@ def test_a_reader_of_the_graph_gets_all_but_the_values_of_variables(here: User, 
     job = ann("submit", "-q", "--wait", "-f", "pipeline.yaml", "--readers", "bob").split()[-1]
     figure = ann.result(job, tmp_path / "first")
 
-    cy("origin", job, "--output", tmp_path / "refused", code=4)
+    cy("origin", job, "--output", tmp_path / "refused", code=5)
     for user, name, *asked in ((ann, "ann"), (bob, "bob", "--env", "TITLE"), (here, "admin", "--env", "TITLE")):
         said = user("origin", job, "--output", tmp_path / name, *asked, code=1)
         assert [line.split(": ")[1][:33] for line in said.splitlines()[1:]] == ["the value of TITLE is not written"]
@@ -218,6 +218,30 @@ def test_the_results_of_what_is_no_step_become_inputs(here: User, there: User, t
     here("rm", shared)
     said = here("origin", job.strip(), "--output", tmp_path / "less", code=1)
     assert "its files were removed" in said and f"sum (job {job.strip()}) is no step" in said
+
+
+SEARCH = b"""
+jobs:
+  sweep:
+    arguments: ["3", "1", "2"]
+    checkpoint: ckpt
+    command: echo {} > ckpt/model; echo {} > loss; depalmactl report loss={}
+    output: loss
+  go-on:
+    checkpoint: ckpt=job:sweep.best:-loss
+    input: job:sweep.best:loss=best
+    command: cat ckpt/model best/loss > both
+    output: both
+"""
+
+
+def test_the_best_task_is_chosen_anew(here: User, there: User, tmp_path: Path) -> None:
+    Path("search.yaml").write_bytes(SEARCH)
+    here("submit", "--wait", "-f", "search.yaml")
+    with here.cluster.client() as client:
+        file = client.write_graph("search", tmp_path / "again")
+    assert "job:sweep.best:loss=best" in file.read_text()
+    assert there.again(file.parent, "go-on") == here.result("go-on", tmp_path / "first") == {"both": b"3\n1\n"}
 
 
 def _write_square(number: int) -> None:
