@@ -225,7 +225,7 @@ jobs:
   sweep:
     arguments: ["3", "1", "2"]
     checkpoint: ckpt
-    command: echo {} > ckpt/model; echo {} > loss; depalmactl report loss={}
+    command: echo {} > ckpt/model; echo {} > loss; echo loss={} >&3
     output: loss
   go-on:
     checkpoint: ckpt=job:sweep.best:-loss

@@ -109,8 +109,8 @@ def test_software_and_models_are_pinned_and_paths_count_from_the_start():
     "fields",
     [
         {"kind": "function"},
-        {"cwd": "/home/ann"},
-        {"submit_directory": SubmitDirectory("/home/ann", is_shared=True)},
+        {"cwd": "/lab/work"},
+        {"submit_directory": SubmitDirectory("/lab/work", is_shared=True)},
         {"reads": ("/data",)},
         {"project": Project(interpreter="/opt/env/bin/python")},
         {"slurm_script": SlurmScript()},
