@@ -56,7 +56,13 @@ HOMES = {
     "psutil": ("remote.py", "monitor.py", "agent/", "deploy/joined_agents.py", "integrations/dask_processes.py"),
     "click": ("ctl/",),
     "uvloop": ("master/daemon.py", "consensus/"),
-    "yaml": ("common/files/yaml_files.py", "client/connecting/context_file.py", "ctl/", "deploy/local/"),
+    "yaml": (
+        "common/files/yaml_files.py",
+        "client/connecting/context_file.py",
+        "client/submission/graph_text.py",
+        "ctl/",
+        "deploy/local/",
+    ),
     "cloudpickle": ("client/", "agent/", "shipping/", "integrations/dask_"),
     "cryptography": (
         "ctl/slurm/step_identity.py",
