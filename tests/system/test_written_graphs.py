@@ -151,7 +151,7 @@ def test_a_reader_of_the_graph_gets_all_but_the_values_of_variables(here: User, 
     assert there.again(tmp_path / "bob", "figure", VALUE_OF_TITLE="$5 for ~/all") == figure
 
     alone = ann("submit", "-q", "--wait", "--readers", "bob", "--input", "raw/a.fq", "cp a.fq b").strip()
-    assert "only its user may read" in bob("origin", alone, "--output", tmp_path / "alone", code=1)
+    assert "only its user and the readers" in bob("origin", alone, "--output", tmp_path / "alone", code=1)
     assert sorted(one.name for one in (tmp_path / "alone").iterdir()) == ["graph.yaml", "pyproject.toml"]
 
 

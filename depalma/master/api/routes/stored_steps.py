@@ -16,6 +16,7 @@ from depalma.master.api.permissions import may_copy
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.views.origin import results_in
 from depalma.master.state.task_states import SUCCEEDED
+from depalma.model.data.data_sets import is_among
 from depalma.model.jobs import jobs_read_by
 from depalma.model.submission.graph_steps import StoredStep, doubts_of, obstacles_of, portable
 
@@ -58,9 +59,10 @@ def _step(api: Api, one: Ancestor, variables: Collection[str]) -> StoredStep:
     obstacles = list(obstacles_of(job.spec, has_code_log=bool(api.state.tree_digest(job.code_index))))
     if spec.kind == "command" and not job.reruns().in_a_copy:
         obstacles.append("it got its tasks after its submission")
-    if not (api.caller.owns(job) or job.spec.graph) and spec != (public := replace(spec, **_OF_OWNER)):
+    has_whole = api.caller.owns(job) or (job.spec.graph and is_among(api.caller.name, job.spec.readers))
+    if not has_whole and spec != (public := replace(spec, **_OF_OWNER)):
         spec = public
-        obstacles.append("outside of a graph, only its user may read its local inputs, arguments and variables")
+        obstacles.append("only its user and the readers of a graph may read local inputs, arguments and variables")
     if spec.kind == "function":
         spec = replace(spec, **_OF_OWNER)
     if job.tally[SUCCEEDED] < job.total or not job.total:
