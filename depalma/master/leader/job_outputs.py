@@ -23,11 +23,9 @@ from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.data.each_file import MAX_FILES
 from depalma.model.data.path_claims import replaced_paths
 from depalma.model.data.task_parts import Part, is_array, parts_of, place_of, task_directories
-from depalma.model.jobs import Columns
 from depalma.model.protocols.agents import JobOutput
 from depalma.model.protocols.blobs import LeftBy
-from depalma.model.submission.item_names import has_names, namer
-from depalma.model.submission.map_rows import row_in
+from depalma.model.submission.item_names import has_names, name_of
 from depalma.model.task_states import CUT_SHORT_STATES
 
 NO_FILES = "keeps no output files, has left none in a scratch directory, and has no checkpoint"
@@ -112,13 +110,13 @@ async def names_of(blobs: BlobService, job: Job, tasks: Iterable[int] | None = N
     spec, packed = job.spec, job.spec.arguments
     if packed is None or job.removed or not has_names(spec):
         return {}
-    columns, names, slices = spec.columns or Columns(), {}, Slices()
-    name_of = namer(spec.by, columns)
+    names, slices = {}, Slices()
     for index in range(job.first, job.first + job.total) if tasks is None else filter(job.has, tasks):
         payload, place = job.argument_of(index)
-        assert payload is not None
+        if payload is None or job.removed:  # That may happen during a pause.
+            return {}
         argument = await blobs.item(payload.digest, place) if payload.digest else items.read(payload.inline, place)
-        names[index] = name_of(row_in(columns, argument.decode(errors="surrogateescape"))[0])
+        names[index] = name_of(spec, argument)
         await slices.pause_if_due()
     return names
 
