@@ -90,8 +90,8 @@ class BlobStore:
         if digest in self._finishing or (is_chunked(digest) and digest not in self.chunked.sizes):
             return None
         try:
-            return self.path(digest).stat().st_size
-        except FileNotFoundError, ValueError:
+            return os.stat(blob_file(self.directory, digest)).st_size if is_digest(digest) else None
+        except FileNotFoundError:
             return None
 
     async def digests(self) -> list[str]:

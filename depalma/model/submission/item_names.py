@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Sequence
+from functools import lru_cache
 from typing import NamedTuple
 
 from depalma.model.jobs import Columns, JobSpec
@@ -36,10 +37,15 @@ def has_names(spec: JobSpec) -> bool:
 
 def name_of(spec: JobSpec, argument: bytes) -> str:
     """Returns the name of the task with this argument, in a job that `has_names`."""
-    columns = spec.columns or Columns()
-    return namer(spec.by, columns)(row_in(columns, argument.decode(errors="surrogateescape"))[0])
+    return _name_of(spec.by, spec.columns or Columns(), argument)
 
 
+@lru_cache(maxsize=4)  # For reuse, a task, its partner and the earlier task are asked for the same name in turn.
+def _name_of(by: str, columns: Columns, argument: bytes) -> str:
+    return namer(by, columns)(row_in(columns, argument.decode(errors="surrogateescape"))[0])
+
+
+@lru_cache(maxsize=16)
 def namer(by: str, columns: Columns) -> Callable[[Row], str]:
     """Returns the function that gives a row's name: a relative path, which cannot lead out of its directory.
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Iterable
+from functools import lru_cache
 from itertools import count, takewhile
 
 from depalma.model.jobs import Columns
@@ -44,6 +45,7 @@ def argument_of(columns: Columns, row: Row, number: int | None = None) -> str:
     return " ".join([*entries, f"_seq={number}"] if number else entries)
 
 
+@lru_cache(maxsize=4)  # The key of a task is made of several parts of its row.
 def row_in(columns: Columns, argument: str) -> tuple[Row, int | None]:
     """Returns the values in a task's argument, and the number of its row if it has that."""
     if not columns.in_rows:

@@ -13,6 +13,7 @@ from blake3 import blake3
 from msgspec.structs import replace
 
 from depalma import items
+from depalma.common.event_loop import Slices
 from depalma.common.files import names
 from depalma.common.files.trees import TreeIndex
 from depalma.master.leader.context import LeaderContext
@@ -270,5 +271,8 @@ class Given:
         return await self._files(lots, places, replaced)
 
     async def _files(self, lots: list[tuple[str, Stored]], *also: object) -> Part:
-        files = tuple([(directory, lot, await self._contents.digest_of(lot)) for directory, lot in lots])
-        return _part([(directory, digest) for directory, _, digest in files], also)._replace(files=files)
+        files, slices = [], Slices()
+        for directory, lot in lots:
+            files.append((directory, lot, await self._contents.digest_of(lot)))
+            await slices.pause_if_due()
+        return Part(_part([(directory, digest) for directory, _, digest in files], also).digest, tuple(files))
