@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from depalma.client.submission import job_fields
+from depalma.client.submission.item_sources import local_files
 from depalma.common.files.globs import matches
 from depalma.common.files.trees import TreeIndex
 from depalma.master.leader import file_matches
@@ -66,6 +67,15 @@ def test_a_directory_comes_whole_and_matches_within_each_other_are_refused(tmp_p
         task_paths(index, "**/s*")
     with pytest.raises(NoFiles, match="a wildcard matches no leading dot"):
         task_paths(index, "*/*zarray")
+
+
+@pytest.mark.parametrize("pattern", ["**", "**/*", "d/**"])
+def test_all_files_are_the_same_here_and_in_a_tree(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pattern: str
+) -> None:
+    monkeypatch.chdir(write_files(tmp_path / "top", {"d/a": b"", "d/.b": b"", "d/e/f": b""}))
+    here = [path for (path,) in local_files(pattern).rows]
+    assert here == task_paths(index_of(tmp_path / "top"), pattern) == ["d/a", "d/e/f"]
 
 
 def test_too_many_matches_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

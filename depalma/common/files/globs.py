@@ -24,3 +24,8 @@ def matches(name: str, glob: str, *, hides_dots: bool = False) -> bool:
             starts = ends if part.startswith(".") else ends - hidden
             ends = {start + 1 for start in starts if start < len(path) and fnmatchcase(path[start], part)}
     return len(path) in ends
+
+
+def means_all_files(glob: str) -> bool:
+    """Returns whether a pattern that makes tasks gives no directories, since each would hold other matches."""
+    return f"/{glob}".endswith(("/**", "/**/*"))

@@ -27,7 +27,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from depalma.common.files import links, names, sparse
-from depalma.common.files.globs import matches
+from depalma.common.files.globs import matches, means_all_files
 from depalma.common.files.writer import Attributes
 from depalma.errors import ArchiveError
 from depalma.model.data.manifests import Chunk, Manifest, chunk_hash
@@ -261,14 +261,10 @@ class TreeIndex:
     def matching(self, glob: str) -> Iterator[str]:
         """Yields in order the paths of the files and directories that a shell would match, with no final slash.
 
-        A final `**` or `**/*` gives only files, since each directory would hold other matches. A link counts as what it
-        leads to, but is not searched.
+        A link counts as what it leads to, but is not searched.
         """
-        parts = glob.rstrip("/").split("/")
-        takes_files = not glob.endswith("/")
-        if takes_files and parts[-1] == "**":
-            parts.append("*")
-        takes_directories, glob = not takes_files or parts[-2:] != ["**", "*"], "/".join(parts)
+        takes_files, takes_directories = not glob.endswith("/"), not means_all_files(glob)
+        glob = f"{glob}/*" if glob.rpartition("/")[2] == "**" else glob.rstrip("/")
         for name, member in self._members.items():
             target = self._resolved(name)
             is_wanted = target is not None and (takes_files if target.entry.is_file else takes_directories)
