@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from depalma.client.submission.job_inputs import is_several, split_own_inputs
 from depalma.client.submission.tables import BadItems, Table, check_header, from_csv, listed
+from depalma.common.files.globs import means_all_files
 from depalma.model.data.each_file import MAX_FILES
 from depalma.model.jobs import MAX_TASKS, Columns
 from depalma.model.submission import item_names
@@ -82,7 +83,8 @@ def local_files(pattern: str) -> Table:
     """Returns the files and directories that a shell would give for a pattern, sorted. Errors: BadItems."""
     import glob
 
-    paths = sorted(set(islice(glob.iglob(os.path.expanduser(pattern), recursive=True), MAX_FILES + 1)))
+    matching = glob.iglob(os.path.expanduser(pattern), recursive=True)
+    paths = sorted(set(islice(filter(os.path.isfile if means_all_files(pattern) else None, matching), MAX_FILES + 1)))
     if not 0 < len(paths) <= MAX_FILES:
         found = f"more than {MAX_FILES:,} files match" if paths else f"nothing matches in {os.getcwd()}"
         raise BadItems(f"{pattern}: {found}; files in the cluster are written job:NAME/GLOB or data:NAME/GLOB")
