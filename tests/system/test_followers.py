@@ -107,3 +107,5 @@ def test_a_follower_on_the_command_line_has_a_task_for_each_group(ctl: Ctl, tmp_
 
     assert ctl("logs", "sums").stdout == "hot a_1/out a_2/out c_1/out\ncold b_1/out\n"
     assert ctl("run", "--like", "sums.1").stdout == "cold b_1/out\n"
+    assert "{lane} has no single value" in ctl("submit", "--like", "sums", "echo {lane}", code=None).stderr
+    assert ctl("submit", "--dry-run", *follows, "--by", "sample", "echo {}").stdout.split()[:2] == ["Tasks", "3"]

@@ -33,6 +33,7 @@ from depalma.model.jobs import (
     checkpoint_dependency,
     takes_job_outputs,
 )
+from depalma.model.submission.followers import mixed_use_problem
 from depalma.model.submission.map_template import TemplateError, refuse_own_arguments
 from depalma.model.submission.typed_commands import template_of
 
@@ -86,6 +87,8 @@ async def _with_versions(api: RequestContext, spec: JobSpec, graph: Sequence[Job
     elif spec.by:
         check_spec(spec)
     await check_names(api.services.blobs, spec)
+    if problem := mixed_use_problem(spec):
+        raise Problem("bad_field", problem)
     await check_limits(api, spec, graph)
     _check_checkpoint(api, spec)
     for dependency in spec.after:

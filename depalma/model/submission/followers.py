@@ -69,6 +69,14 @@ def items_of_follower(label: str, spec: JobSpec, giver: Items) -> Items:
     return Items(label, replace(spec, columns=own, count=len(rows)), rows)
 
 
+def mixed_use_problem(spec: JobSpec) -> str:
+    """Returns why a job that has its groups already, as a copy does, uses a cell that they lack; empty if none."""
+    columns = spec.columns or Columns()
+    used = used_cells(spec, is_named=spec.each_file == FOLLOWS) if columns.mixed and spec.arguments else ()
+    lost = next(filter(columns.mixed.__contains__, used), None)
+    return "" if lost is None else f"{_heading(columns, lost)} has no single value in the groups of this job's items"
+
+
 def partners(own: Items, other: Items, *, takes_all: bool) -> tuple[list[int], bool]:
     """Returns the `positions` and `is_shared` of a `PairTable`.
 
