@@ -90,5 +90,15 @@ class Followers:
         return Problem("bad_field", f"{self._label_of(job)}: {why}" if self._is_graph else str(why))
 
 
+async def count_of_follower(api: RequestContext, spec: JobSpec) -> int | None:
+    """Returns how many tasks a checked job without any would get from another; None if that is not known yet."""
+    specs = {one.job: job.spec for one in spec.after if (job := api.state.jobs.get(one.job))} | {-1: spec}
+    pairer = Pairer(api.services.blobs, specs.__getitem__, str)
+    if not (all(one.job in specs for one in spec.after) and pairer.can_pair(-1)):
+        return None
+    await pairer.tables(-1)
+    return len((await pairer.items_of(-1)).rows)
+
+
 def _has_items(spec: JobSpec) -> bool:
     return spec.kind == "command" and not spec.open and (spec.arguments is not None or spec.each_file is not None)
