@@ -34,7 +34,7 @@ async def forecasts(api: Api, specs: tuple[JobSpec, ...]) -> list[ReuseForecast]
     graph = api.permitted(graph)
     assert isinstance(graph, SubmitGraph)
     if wrong := await in_slices(graph_problem(specs)) or await api.services.compute(
-        reference_problem(api.state, specs)
+        reference_problem(api.state, graph.specs)
     ):
         raise Problem(wrong.code, wrong.message)
     return await forecasts_of(

@@ -9,6 +9,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from depalma.master.api.context import Api, now
+from depalma.master.api.followers import count_of_follower
 from depalma.master.api.job_actions import with_actions
 from depalma.master.api.job_pinning import with_pinned_image, with_settled_directories
 from depalma.master.api.permissions import check_job, permitted_spec
@@ -43,6 +44,7 @@ from depalma.master.state.steps import at_once
 from depalma.model import JobSpec, JobView
 from depalma.model.api.cluster_views import TrialView
 from depalma.model.api.quotes import Quotes
+from depalma.model.data.each_file import lacks_tasks
 from depalma.model.data.submit_directory import DirectoryChoice, statement_of
 from depalma.model.jobs import may_get_gpus
 from depalma.model.output.advice import advice_for
@@ -190,6 +192,8 @@ async def try_spec(
     trial = await services.compute(work)
     if reuse is not None:
         trial = replace(trial, tasks=reuse.tasks or trial.tasks, reuse=reuse)
+    elif lacks_tasks(spec):
+        trial = replace(trial, tasks=await count_of_follower(api, spec) or trial.tasks)
     lines = [*trial.lines, *filter(None, notes)]
     if spec.submit_directory is not None and (statement := statement_of(spec)):
         lines.append(f"It {statement}.")
