@@ -90,6 +90,7 @@ export function Steps({ steps, isDrawn = true }) {
     <ul class="list">
       ${steps.map((step) => html`<${Step} key=${step.id} step=${step} steps=${steps} />`)}
     </ul>
+    <p class="muted">To make it again, write these steps as a graph: ${code(ctl("origin", steps.at(-1).id, "--output", "DIR"))}</p>
   `;
 }
 
