@@ -26,12 +26,15 @@ PLACES = {
     "digest": CHUNKED_SUFFIX.rjust(64, "0"),
 }  # fmt: skip
 #: Parameters that any text fits.
-FREE_TEXT = frozenset({"tag", "name", "user", "by", "host", "group", "hosts", "person", "action", "q", "kind", "shown"})
+FREE_TEXT = frozenset(
+    {"tag", "name", "graph", "user", "by", "host", "group", "hosts", "person", "action", "q", "kind", "shown"}
+)
 #: The same for single paths: names that tasks choose, models of GPU, a kind, and opaque values that are only compared.
 FREE_TEXT_AT = {
     "/v1/jobs/{job}/progress": {"sort", "ends"},
     "/v1/jobs/{job}/why": {"gpu_model"},
     "/v1/ranking": {"sort", "ends"},
+    "/v1/job-names": {"task"},
     "/v1/gpus": {"model"},
     "/v1/ps": {"job"},
     "/v1/tasks/{task}/live-files": {"path"},
