@@ -186,6 +186,7 @@ class Columns(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     in_rows: bool = False  #: a task's argument is a row (map_rows.py); otherwise it is the task's only value
     literal_braces: bool = False  #: only `{}` is replaced
     mixed: tuple[int, ...] = ()  #: the columns, from 0, in which the rows of some group disagree; no task may use them
+    appends: bool = True  #: `{}` is appended to a command that has no replacement string
 
 
 class Script(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):

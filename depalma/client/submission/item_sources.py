@@ -22,6 +22,7 @@ from depalma.model.submission.map_rows import Row, argument_of
 from depalma.model.submission.map_template import (
     REPLACEMENT,
     Template,
+    count_places,
     refuse_own_arguments,
     texts_in_braces,
     unknown_names,
@@ -44,6 +45,7 @@ class Texts(NamedTuple):
     own_inputs: list[str]  #: such as `{reads}` and `{}={/}`
     others: list[str]  #: of the other options
     has_ports: bool  #: so `{port}` names no column
+    variables: Sequence[str] = ()  #: of `env`; they are among `others` too
 
     def with_names(self) -> str:
         """Returns all texts together in which braces may name a column."""
@@ -62,7 +64,8 @@ def texts_of(words: Sequence[str], options: Mapping[str, Any], *, is_line: bool 
     if finds_local_files(options.get("each_file")):
         own_inputs = list(dict.fromkeys(["{}", *own_inputs]))
     literal_braces, has_ports = bool(options.get("literal_braces")), bool(options.get("ports"))
-    return Texts(words, is_line, literal_braces, options.get("by") or "", own_inputs, others, has_ports)
+    variables = () if literal_braces else list(_texts_in(options.get("env")))
+    return Texts(words, is_line, literal_braces, options.get("by") or "", own_inputs, others, has_ports, variables)
 
 
 def _texts_in(value: object) -> Iterator[str]:
@@ -177,6 +180,7 @@ def items_of(table: Table, texts: Texts, *, may_have_names: bool = True) -> Item
     check_header(names)
     rows = table.rows
     columns = Columns(count=max(map(len, rows), default=1), names=names, literal_braces=texts.literal_braces)
+    columns = replace(columns, appends=not any(count_places(text, columns) for text in texts.variables))
     template = Template(texts.words, columns, is_line=texts.is_line)
     if texts.is_line:
         refuse_own_arguments(texts.words[0])

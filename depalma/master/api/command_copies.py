@@ -65,8 +65,8 @@ def with_values_of(
     `fills_quotes`, which by default is as in the earlier job. Errors: ValueError.
     """
     columns = _columns_of(earlier)
-    appends = not is_task and not _count_places(earlier, columns)
-    takes_values = appends or bool(_count_places(copy, columns))
+    appends = columns.appends and not is_task and not _count_places(earlier, columns)
+    takes_values = appends or not columns.appends or bool(_count_places(copy, columns))
     if fills_quotes is None:
         fills_quotes = has_quoted_places(earlier)
     if text is not None and not fills_quotes and _has_quoted_places(text, columns):

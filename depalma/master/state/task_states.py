@@ -77,7 +77,7 @@ _RECOMPUTED = "its result was lost (RecomputeResult, FinishTasks)"
 _WAITS_AGAIN = "RetryJobs of a cancelled job that waits for another one"
 _NO_BEST = "the job whose best task it takes has none"
 _PRUNED = "any end but a success, after ReachRungs or PruneTasks has marked it"
-_PRUNED_WAITING = "the task of equal index whose success it waited for was pruned"
+_PRUNED_WAITING = "the partner whose success it waited for was pruned"
 _AS_UNSUSPENDED = "the same causes as for a task that is not suspended"
 _SUSPENDED = "SuspendJobs"
 _RESUMED = "ResumeJobs"
@@ -91,7 +91,7 @@ TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
     ("blocked", "held"): "HoldJobs",
     ("blocked", "queued"): "what it waited for ended as it asked for; PassTime: its time has come",
     ("blocked", "cancelled"): _CANCELLED_WAITING,
-    ("blocked", "failed"): f"AddFileTasks: no file was found for the job; {_NO_BEST}",
+    ("blocked", "failed"): f"AddFileTasks: no file was found for the job; PairTasks: a task has no partner; {_NO_BEST}",
     ("queued", "held"): "HoldJobs",
     ("queued", "blocked"): "FinishTasks: a task with the same sources has missed a result",
     ("queued", "assigned"): "AssignTasks",

@@ -92,7 +92,7 @@ VARIABLES = frozenset({(JobSpec, "env"), (PlatformImage, "env")})
 AUDIENCES: dict[type, dict[str, Audience]] = {
     # The specification of a job. Views show the paths of a submission to readers, in fields of their own.
     JobSpec: {option.field: Audience[option.seen_by.upper()] for option in OPTIONS.values() if option.seen_by},
-    Columns: _seen_by(readers="count names in_rows literal_braces mixed"),
+    Columns: _seen_by(readers="count names in_rows literal_braces mixed appends"),
     # Views name the data set to readers, in a text of their own.
     EachFile: _seen_by(readers="paths pattern", owner="tree", nobody="data packed_from"),
     Attached: _seen_by(nobody="code data"),

@@ -72,14 +72,14 @@ class Template:
     """A command with places for the values of a task. Errors: TemplateError for what it cannot replace."""
 
     def __init__(self, words: Sequence[str], columns: Columns, *, is_line: bool = False) -> None:
-        """Parses the words of a command, or its one shell line. `{}` is appended if it has no replacement string."""
+        """Parses the words of a command, or its one shell line. `Columns.appends` says if `{}` may be appended."""
         self._is_line = is_line
         #: The replacement strings of the command, as `places_in` gives them.
         self.places = {typed: place for word in words for typed, place in places_in(word, columns).items()}
         words = [word if columns.literal_braces else with_positions(word, columns.names) for word in words]
         if not columns.literal_braces and (found := _UNSUPPORTED.search(" ".join(words))):
             raise TemplateError(f"{found[0]}: Perl expressions and those of --plus are not supported ({_AS_THEY_ARE})")
-        if not self.places:
+        if not self.places and columns.appends:
             self.places = places_in("{}", columns)
             if is_line and _ends_in_document(words[0]):
                 raise TemplateError("the command ends with a here-document, so write {} where the values are to go")
