@@ -22,7 +22,7 @@ jobs:
     after-each: [merge, qc]
     input: ["job:merge=bam", "job:qc=qc"]
     command: "echo {} $(cat bam/*/{}.bam qc/*/x) {condition} > calls"
-  total: {after-each: call, input: "job:call", by: condition, command: "cat */calls | tee {}.txt"}
+  total: {after-each: call, input: "job:call", by: condition, command: "cat */calls"}
   lanes: {after-each: [align, call], input: "job:call", command: "echo {} */calls"}
 """
 
@@ -61,6 +61,12 @@ def test_what_is_known_at_submission_refuses_it(
     write(tmp_path, GRAPH.replace(typed, instead), other)
 
     assert message in ctl("submit", "-f", "graph.yaml", code=None).stderr
+
+
+def test_nothing_is_appended_to_a_command_that_gets_values_in_variables(client: Client) -> None:
+    job = client.command(["sh", "-c", "echo $SEED $#", "sh"], arguments=["7"], env={"SEED": "{}"})
+
+    assert job.wait(60).logs() == "7 0\n"
 
 
 def test_lists_are_paired_by_value_and_repeats_are_refused(client: Client) -> None:

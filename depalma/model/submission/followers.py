@@ -35,7 +35,7 @@ class Items(NamedTuple):
 def as_follower(spec: JobSpec, giver: JobSpec) -> JobSpec:
     """Returns the spec of a job that is to get its items from another. Errors: ValueError for an unknown column."""
     literal_braces = bool(spec.columns and spec.columns.literal_braces)
-    columns = replace(giver.columns or Columns(), in_rows=True, literal_braces=literal_braces)
+    columns = replace(giver.columns or Columns(), in_rows=True, literal_braces=literal_braces, appends=False)
     if spec.by and (problem := by_problem(spec.by, columns)):
         raise ValueError(f"by: {problem}")
     for word in typed_words(spec) if columns.names and not literal_braces else ():

@@ -256,7 +256,7 @@ def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, se
     need = UnmetNeed("same_task", source.id)
     for decided in _decided_tasks(job, one, source, seen):
         for (code, partner), alike in groupby(decided, lambda task: (task[1], task[2])):
-            positions, task = [position for position, _, _ in alike], f"task {source.id}.{partner}"
+            positions, task = [position for position, _, _ in alike], _task_text(source, partner)
             if code in CUT_SHORT_CODES and one.when == "ok":
                 _cut_short_with(state, job, positions, code, at, f"{task} {STATES[WORDS[code]].verb}", need)
             elif WORDS[code] in _MEETS[one.when]:
@@ -266,6 +266,10 @@ def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, se
                 cancelled.cancel(positions, f"waited for {task} to {expected}; it {STATES[WORDS[code]].verb}", need)
         yield
     cancelled.add_events()
+
+
+def _task_text(job: Job, index: str) -> str:
+    return f"task {job.id}.{index}"
 
 
 def _decided_tasks(job: Job, one: Dependency, source: Job, seen: int) -> Iterator[list[tuple[int, int, str]]]:
