@@ -39,6 +39,7 @@ from depalma.model import JobSpec, Payload, ProcessView
 from depalma.model.api.visibility import Audience
 from depalma.model.data.job_paths import SlurmScript
 from depalma.model.data.working_directory import DirectoryReport
+from depalma.model.jobs import merged_dependencies
 from depalma.model.submission.mail import MAIL_WEBHOOK
 from tests.unit.api.conftest import SECRETS, Agent, Bench, wait_until
 from tests.unit.api.markers import Markers
@@ -101,7 +102,7 @@ class Scene:
                 c.AddSchedule("", f"s{number}", replace(variant, after=(), graph=None, by=""), "@daily", "UTC", at, at),
                 self._origin,
             )
-        self._submit("dependent", variants[-1])
+        self._submit("dependent", replace(variants[-1], after=merged_dependencies(list(spec.after))))
 
         runnable = replace(command, after=(), **ANY_HOST)
         error = f"{plant('traceback', READERS)}\nError: {plant('error', READERS)}"
