@@ -14,7 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.model.data.path_claims import start_of
-from depalma.model.jobs import OPTIONS, JobSpec, Project, script_of
+from depalma.model.jobs import OPTIONS, DataVersion, JobSpec, Project, script_of
 from depalma.model.options import Option
 from depalma.model.software.images import IMAGE_PYTHON
 from depalma.model.submission.arrays import indices_of
@@ -62,13 +62,16 @@ def portable(spec: JobSpec) -> JobSpec:
     spec = replace(spec, **{one.field: one.default for one in OPTIONS.values() if one.field not in _WRITTEN})
     # A log on a host is no result, and the step would overwrite it.
     logs = {stream: "" for stream in ("stdout", "stderr") if getattr(spec, stream).startswith("/")}
+    own = spec.each_file
+    source = DataVersion(own.data.name, own.data.version) if own and own.data else None
     return replace(
         spec,
         **logs,
         project=spec.project and replace(spec.project, origins={}),
         image=spec.image and spec.image.summary(),
         script=replace(script, path="", beside=".") if (script := script_of(spec)) else False,
-        each_file=spec.each_file and replace(spec.each_file, local_paths=(), packed_from=""),
+        data=tuple(replace(one, made_by=None) for one in spec.data),
+        each_file=own and replace(own, local_paths=(), packed_from="", data=source),
         after=tuple(replace(one, job_name="") for one in spec.after),
     )
 
