@@ -23,8 +23,10 @@ class _Dumper(yaml.SafeDumper):
 
     def represent_text(self, text: str) -> yaml.ScalarNode:
         """Writes lines as a block, and escapes what is not printable, some of which YAML would take for line breaks."""
-        style = '"' if not text.replace("\n", "").isprintable() else "|" if "\n" in text.strip() else None
-        return self.represent_scalar("tag:yaml.org,2002:str", text, style or ('"' if "\n" in text else None))
+        # A block that ends in empty lines would take the one between two steps too.
+        is_block = "\n" in text.strip() and text.replace("\n", "").isprintable() and not text.endswith("\n\n")
+        style = "|" if is_block else None if text.isprintable() else '"'
+        return self.represent_scalar("tag:yaml.org,2002:str", text, style)
 
     def represent_block(self, mapping: dict[str, Any]) -> yaml.MappingNode:
         """Writes a key on each line."""
@@ -45,7 +47,7 @@ def step_text(name: str, step: Mapping[str, Any], withheld: Iterable[str] = ()) 
     text = yaml.dump(
         {name: entry}, Dumper=_Dumper, default_flow_style=None, allow_unicode=True, sort_keys=False, width=sys.maxsize
     )
-    return textwrap.indent(text.removesuffix("...\n") if text.endswith("\n...\n") else text, "  ", lambda _: True)
+    return textwrap.indent(text, "  ", lambda _: True)
 
 
 def _escaped(keyword: str, value: Any, *, is_in_list: bool = False) -> Any:

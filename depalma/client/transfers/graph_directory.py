@@ -79,6 +79,7 @@ class _Writer:
         self.gaps: list[str] = []
         self._steps = steps
         self._specs = {one.job: msgspec.convert(one.spec, JobSpec) for one in steps if one.spec}
+        self._snapshots = {one.project.source for one in self._specs.values() if one.project}
         self._names = _names_of(steps)
         self._running: set[int] = set()  #: the jobs that have become steps
         self._inputs = GraphInputs(top)
@@ -161,9 +162,8 @@ class _Writer:
         columns, own, giver = spec.columns or ONE_VALUE, spec.each_file, giver_of(spec)
         keys: dict[str, Any] = {"by": spec.by} if spec.by else {}
         if giver and giver.job in self._running:
-            return (
-                keys if giver.each or not own else {"each-file": f"job:{self._names[giver.job]}/{own.pattern}"} | keys
-            )
+            files = {"each-file": f"job:{self._names[giver.job]}/{own.pattern}"} if own and own.pattern else {}
+            return files | keys
         if spec.arguments is None:
             if own:
                 raise NoStep("it has not got its tasks")
@@ -194,8 +194,7 @@ class _Writer:
         project, job = spec.project, self._job
         if project is None or not (project.source or project.environment):
             return ""
-        is_alone = len({one.project.source for one in self._specs.values() if one.project}) == 1
-        name = "code" if is_alone else f"code-{self._names[job]}"
+        name = "code" if len(self._snapshots) == 1 else f"code-{self._inputs.step}"
 
         def fetch(path: Path) -> ApiCall[None]:
             yield from job_code.fetch_code(job, path)

@@ -143,7 +143,7 @@ def test_any_text_survives_the_file():
 
     for _ in range(1000):
         step = {
-            "command": chance.choice([text() + "x", "x" + text(), [text(), text()]]),
+            "command": chance.choice([text() + "x", "a\nb\n\n", "x" + text(), [text(), text()]]),
             "arguments": [text(), [text(), text()]],
             "input": [text(), text()],
             "stdin": text(),
@@ -151,5 +151,5 @@ def test_any_text_survives_the_file():
             "env": {"A": text(), "no": text()},
         }
         step = dict(chance.sample(sorted(step.items()), len(step)))
-        read = document_of(step, comment(text(), "  ") + "\n" * chance.randint(0, 1))["jobs"]["one"]
+        read = document_of(step, "\n" + comment(text(), "  "))["jobs"]["one"]
         assert with_variables(with_keywords(read)) == with_keywords(step), step_text("one", step)
