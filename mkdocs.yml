@@ -38,7 +38,10 @@ nav:
           - reference/files.md
           - map.md
           - jobs/pipelines.md
+          - jobs/samples.md
           - jobs/reuse.md
+          - jobs/origin.md
+          - jobs/rerun.md
           - jobs/failures.md
           - changing-jobs.md
           - jobs/stopping.md

@@ -31,7 +31,9 @@ def own_paths(spec: JobSpec, argument: bytes) -> list[str]:
     row, _ = row_in(columns, argument.decode(errors="surrogateescape"))
     left_out = {at for at, local in enumerate(own.local_paths) if lacks_cell(local, row, columns.names)}
     sent = (path for at, path in enumerate(own.paths) if at not in left_out)
-    return [posixpath.normpath(filled(path, row, 0, columns.names)) for path in sent]
+    # The paths of a job from 0.7 have only positions, which a heading such as `2` must not capture.
+    headings = columns.names if spec.option_places or own.local_paths else ()
+    return [posixpath.normpath(filled(path, row, 0, headings)) for path in sent]
 
 
 def lacks_cell(local_path: str, row: Row, headings: Row) -> bool:
