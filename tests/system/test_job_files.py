@@ -333,16 +333,18 @@ def test_a_link_that_was_not_kept_is_missed(client: Client) -> None:
         client.add_data("linked", f"job:{job}")
 
 
-@pytest.mark.parametrize(("options", "index"), [({"array": 1}, 0), ({"array": "2-2"}, 2), ({"arguments": ["a"]}, 0)])
-def test_an_array_of_one_task_has_the_directory_of_its_index(
-    client: Client, ctl: Call, tmp_path: Path, options: dict[str, Any], index: int
+@pytest.mark.parametrize(
+    ("options", "index", "name"), [({"array": 1}, 0, "0"), ({"array": "2-2"}, 2, "2"), ({"arguments": ["a"]}, 0, "a")]
+)
+def test_an_array_or_a_map_of_one_task_has_a_directory_for_it(
+    client: Client, ctl: Call, tmp_path: Path, options: dict[str, Any], index: int, name: str
 ) -> None:
     job = finished(client, "touch part", outputs=["part"], **options)
 
-    assert run(client, "ls */part", inputs=f"job:{job}") == f"{index}/part"
+    assert run(client, "ls */part", inputs=f"job:{job}") == f"{name}/part"
     assert run(client, "ls", inputs=f"job:{job}.{index}") == "part"
     ctl("result", str(job), "--output", "got")
-    assert os.listdir(tmp_path / "got") == [str(index)]
+    assert os.listdir(tmp_path / "got") == [name]
 
 
 def test_retry_and_copies_tell_of_edited_inputs(ctl: Call, tmp_path: Path) -> None:
