@@ -7,6 +7,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.system.one_master import cluster_of_two_hosts  # noqa: F401
 
 GRAPH = """
@@ -19,6 +21,7 @@ jobs:
 """
 
 
+@pytest.mark.long
 def test_a_graph_from_its_parameters_to_its_files(ctl: Callable[..., Any], tmp_path: Path) -> None:
     (tmp_path / "paper.yaml").write_text(GRAPH)
     ctl("submit", "-f", "paper.yaml", "--wait")

@@ -72,9 +72,9 @@ def parse(text: str, shape: object, *, where: str, most_entries: Mapping[str, in
 def reread(value: object, shape: object) -> Any:
     """Returns a value with its texts read as the types that `shape` expects. Errors: ValueError."""
     try:
-        return _value(yaml.compose(yaml.safe_dump(value), Loader=_Loader), shape, "")
+        return parse(yaml.safe_dump(value), shape, where="")
     except (ConfigError, yaml.YAMLError) as error:
-        raise ValueError(re.sub(r"^line [0-9]+: ", "", str(error))) from error
+        raise ValueError(re.sub(r"^: (line [0-9]+: )?", "", str(error))) from error
 
 
 def _syntax_problem(error: Exception, text: str) -> str:
