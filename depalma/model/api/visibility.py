@@ -92,7 +92,7 @@ VARIABLES = frozenset({(JobSpec, "env"), (PlatformImage, "env")})
 AUDIENCES: dict[type, dict[str, Audience]] = {
     # The specification of a job. Views show the paths of a submission to readers, in fields of their own.
     JobSpec: {option.field: Audience[option.seen_by.upper()] for option in OPTIONS.values() if option.seen_by},
-    Columns: _seen_by(readers="count names in_rows literal_braces mixed"),
+    Columns: _seen_by(readers="count names in_rows literal_braces mixed appends"),
     # Views name the data set to readers, in a text of their own.
     EachFile: _seen_by(readers="paths pattern", owner="tree", nobody="data packed_from"),
     Attached: _seen_by(nobody="code data"),
@@ -107,7 +107,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     SubmitDirectory: _seen_by(nobody="path inode changed_at hosts umask uid is_shared"),
     HostCwd: _seen_by(nobody="path is_required"),
     OutsideImage: _seen_by(nobody="directories submit_directory"),
-    Script: _seen_by(readers="name packages", owner="text", nobody="path place beside"),
+    Script: _seen_by(readers="name packages", owner="text place", nobody="path beside"),
     SlurmScript: _seen_by(
         nobody="path submit_dir exported options nodes tasks cpus_per_task cpus gpus memory_per_cpu_bytes "
         "memory_per_gpu_bytes signal part_of host_files login umask limits"

@@ -130,8 +130,8 @@ def test_braces_that_an_old_job_kept_are_not_replaced_unnoticed():
 
 
 PIECES = (
-    *"$~/{}#:-'\"\\ \t\n\r%&*!|>?[],@`=", "$HOME", "${HOME}", "$$", "~/", "{}", "{a}", "no", "null", "1.10", "010", "18:30",
-    "...", "---", "é", "\x85", "\xa0", "\u2028", "\ufeff", "\x1b", "😀", "word", "\n  ", " #", ": ",
+    *"$~/{}#:-'\"\\ \t\n\r%&*!|>?[],@`=", "$HOME", "${HOME}", "$$", "~/", "{}", "{a}", "no", "null", "1.10",
+    "010", "18:30", "...", "---", "é", "\x85", "\xa0", "\u2028", "\ufeff", "\x1b", "😀", "word", "\n  ", " #", ": ",
 )  # fmt: skip
 
 
@@ -143,7 +143,7 @@ def test_any_text_survives_the_file():
 
     for _ in range(1000):
         step = {
-            "command": chance.choice([text() + "x", "x" + text(), [text(), text()]]),
+            "command": chance.choice([text() + "x", "a\nb\n\n", "x" + text(), [text(), text()]]),
             "arguments": [text(), [text(), text()]],
             "input": [text(), text()],
             "stdin": text(),
@@ -151,5 +151,5 @@ def test_any_text_survives_the_file():
             "env": {"A": text(), "no": text()},
         }
         step = dict(chance.sample(sorted(step.items()), len(step)))
-        read = document_of(step, comment(text(), "  ") + "\n" * chance.randint(0, 1))["jobs"]["one"]
+        read = document_of(step, "\n" + comment(text(), "  "))["jobs"]["one"]
         assert with_variables(with_keywords(read)) == with_keywords(step), step_text("one", step)
