@@ -97,6 +97,13 @@ class Parent(Struct, frozen=True, gc=False, forbid_unknown_fields=True):
     fence: int
 
 
+class Maker(Struct, frozen=True, gc=False, forbid_unknown_fields=True):
+    """The job whose files have become a data set."""
+
+    job: int
+    task: int | None = None  #: only the files of this task
+
+
 class DataVersion(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """A data set as a job has it. A submission needs only the name: the leader fills in the newest version."""
 
@@ -106,7 +113,7 @@ class DataVersion(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields
     user: str = ""  #: whose data set it is
     path: str = ""  #: where tasks find it; empty = under its name
     hub: HubPin | None = None  #: for a name that begins with `hf://`; the client fills in this and `tree`
-    made_by: Dependency | None = None  #: the job or task whose files this version is; None = it was uploaded
+    made_by: Maker | None = None  #: the job or task whose files this version is; None = it was uploaded
 
     @property
     def needs_pin(self) -> bool:

@@ -219,6 +219,7 @@ class ColumnsJson(TypedDict, total=False):
     in_rows: bool
     literal_braces: bool
     mixed: list[int]
+    appends: bool
 
 class CurrentGpuUseJson(TypedDict, total=False):
     busy_percent: float | None
@@ -256,7 +257,7 @@ class DataSetViewJson(TypedDict, total=False):
     user: str
     readers: list[str]
     login: str
-    made_by: DependencyJson | None
+    made_by: MakerJson | None
     hosts: list[str]
 
 class DataVersionJson(TypedDict, total=False):
@@ -266,7 +267,7 @@ class DataVersionJson(TypedDict, total=False):
     user: str
     path: str
     hub: HubPinJson | None
-    made_by: DependencyJson | None
+    made_by: MakerJson | None
 
 class DependencyJson(TypedDict, total=False):
     job: int
@@ -1052,6 +1053,10 @@ class LoadPointJson(TypedDict, total=False):
 class MailStatusJson(TypedDict, total=False):
     enabled: bool
     failing: bool
+
+class MakerJson(TypedDict, total=False):
+    job: int
+    task: int | None
 
 class MarkJson(TypedDict, total=False):
     at: float

@@ -58,6 +58,7 @@ from depalma.model.jobs import (
     EachFile,
     GraphStep,
     JobSpec,
+    Maker,
     Parent,
     Payload,
     Project,
@@ -93,8 +94,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     # The specification of a job. Views show the paths of a submission to readers, in fields of their own.
     JobSpec: {option.field: Audience[option.seen_by.upper()] for option in OPTIONS.values() if option.seen_by},
     Columns: _seen_by(readers="count names in_rows literal_braces mixed appends"),
-    # Views name the data set to readers, in a text of their own.
-    EachFile: _seen_by(readers="paths pattern", owner="tree", nobody="data packed_from"),
+    EachFile: _seen_by(readers="paths pattern data", owner="tree", nobody="packed_from"),
     Attached: _seen_by(nobody="code data"),
     Alternative: _seen_by(everybody="cpus memory_bytes gpus resources gpu_memory_bytes gpu_model"),
     Dependency: _seen_by(
@@ -124,6 +124,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         nobody="origins",
     ),
     DataVersion: _seen_by(readers="name version tree user path hub made_by"),
+    Maker: _seen_by(readers="job task"),
     HubPin: _seen_by(readers="commit listing private pattern"),
     Image: _seen_by(readers="reference digest platforms packages interpreter python skips_entry_point samples"),
     PlatformImage: _seen_by(readers="machine", owner="layers env entry_point command working_directory user"),

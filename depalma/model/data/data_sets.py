@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from msgspec import Struct
 
 from depalma.model.attempts.ports import ALL_USERS
-from depalma.model.jobs import Dependency, Payload
+from depalma.model.jobs import Maker, Payload
 
 #: The most data sets that one job may name.
 MAX_DATA_SETS_OF_JOB = 100
@@ -25,7 +25,7 @@ class DataSet(Struct, frozen=True, kw_only=True):
     user: str  #: its owner; empty if it was first added with the shared token
     readers: tuple[str, ...] = ()  #: the users, or `all`, whom its owner lets read it
     login: str = ""  #: without a `user`, the login that has added this version; empty if that is not known
-    made_by: Dependency | None = None  #: the job or task whose files this version is; None = it was uploaded
+    made_by: Maker | None = None  #: the job or task whose files this version is; None = it was uploaded
 
 
 class DataSetView(DataSet, frozen=True, kw_only=True):

@@ -108,7 +108,6 @@ class Scene:
         runnable = replace(command, after=(), **ANY_HOST)
         error = f"{plant('traceback', READERS)}\nError: {plant('error', READERS)}"
         self._submit("queued", runnable)
-        own = replace(own, data=replace(own.data, name=plant("data set of each file", READERS)))
         self._submit("with found files", replace(runnable, cwd="", each_file=own, hold=True))
         self._submit("with sent files", replace(runnable, cwd="", each_file=replace(own, pattern=""), hold=True))
         await self._lose_data(runnable)
@@ -297,6 +296,7 @@ async def test_watchers_of_one_view_get_only_what_is_meant_for_each(scene: Scene
     others = [f"/v1/jobs/{scene.jobs[name]}" for name in ("dependent", "with found files", "with sent files")]
     routes = [route for route in ROUTES if route.method == "GET" and route.returns is not None]
     paths = [*others, f"{others[-1]}/folders", *(path for route in routes for path in scene.paths(route, "failed"))]
+    paths.append(f"/v1/origin?jobs={scene.jobs['with found files']}")
     views: dict[str, dict[str, bytes]] = defaultdict(dict)
     for start in range(0, len(paths), MAX_WATCHES):
         some = paths[start : start + MAX_WATCHES]

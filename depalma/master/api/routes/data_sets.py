@@ -30,7 +30,7 @@ from depalma.master.state.queue.awaited_ends import advice_on_parts, end_of
 from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.api.previews import Preview
 from depalma.model.data.data_sets import DataSet, DataSetView, replacement_problem
-from depalma.model.jobs import data_versions_of
+from depalma.model.jobs import Maker, data_versions_of
 from depalma.model.protocols.blobs import HOST_AWAY, NOT_PACKED, Packed
 from depalma.model.text.amounts import counted, size_text
 from depalma.model.text.id_lists import ids_text
@@ -87,7 +87,7 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, VersionAdded(applied.value), status=201, version=applied.version)
 
 
-async def _add(api: Api, request: web.Request, wanted: DataSetToAdd, made_by: Dependency | None = None) -> Applied:
+async def _add(api: Api, request: web.Request, wanted: DataSetToAdd, made_by: Maker | None = None) -> Applied:
     """Validates a data set, makes its tree durable, and commits it as the next version of its name."""
     user = await _owner_to_change(api, wanted.name)
     command = AddDataSet(
@@ -117,7 +117,7 @@ async def add_from_job(api: Api, request: web.Request) -> web.StreamResponse:
     if tree.pending:
         return api.reply(request, JobAdded(pending=True), status=202)
     stored = DataSetToAdd(name, Payload(digest=tree.digest), tree.files, tree.files_bytes, wanted.force)
-    applied = await _add(api, request, stored, Dependency(wanted.job, task=wanted.task))
+    applied = await _add(api, request, stored, Maker(wanted.job, wanted.task))
     assert isinstance(applied.value, int)
     added = JobAdded(version=applied.value, files=tree.files, size_bytes=tree.files_bytes)
     return api.reply(request, added, status=201, version=applied.version)

@@ -29,7 +29,7 @@ from depalma.master.state.jobs import Job
 from depalma.master.state.queries.views import command_of
 from depalma.model.api.origin_views import OriginRun, OriginStep, ResultOrigin
 from depalma.model.api.visibility import Audience
-from depalma.model.jobs import MAX_GRAPH, DataVersion
+from depalma.model.jobs import MAX_GRAPH, data_versions_of
 from depalma.model.submission.task_parameters import parameters_and_name
 
 #: How long one answer waits for arguments that only other masters have.
@@ -98,8 +98,6 @@ async def _step(api: Api, one: Ancestor, reader: ArgumentReader) -> OriginStep:
     spec, everything = job.spec, range(job.first, job.first + job.total)
     tasks = everything if one.tasks is None else sorted(filter(job.has, one.tasks))
     names = await files_names(api, job, list(tasks[:_MAX_NAMES])) if len(tasks) < max(2, job.total) else {}
-    own = spec.each_file and spec.each_file.data  # Readers may know which version it is, and no more.
-    data = (*spec.data, DataVersion(own.name, own.version)) if own else spec.data
     step = OriginStep(
         id=job.id,
         standing=one.standing,
@@ -114,7 +112,7 @@ async def _step(api: Api, one: Ancestor, reader: ArgumentReader) -> OriginStep:
         indices=None if len(tasks) == job.total else tuple(tasks),
         items=tuple(names.values()),
         runs=await _runs(api, job, tasks),
-        data=tuple(shown_to(Audience.READERS, one) for one in data),
+        data=tuple(shown_to(Audience.READERS, one) for one in data_versions_of(spec)),
         each_file=(spec.each_file.pattern or ", ".join(spec.each_file.paths)) if spec.each_file else "",
         inputs=spec.inputs if api.caller.owns(job) else None,
         input_names=await input_names(api, spec.inputs),

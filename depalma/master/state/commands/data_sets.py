@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from depalma.master.state.commands.base import LogCommand
-from depalma.model import Dependency, Payload
+from depalma.model import Payload
+from depalma.model.jobs import Maker
 
 
 class AddDataSet(LogCommand, frozen=True, tag="data.add"):
@@ -21,7 +22,7 @@ class AddDataSet(LogCommand, frozen=True, tag="data.add"):
     by: str = ""  #: the caller's name, or with the shared token the login
     #: It may replace the data set of somebody else. The audit log would show False, also for entries of old logs.
     force: bool | None = None
-    made_by: Dependency | None = None  #: the job or task whose files the tree has
+    made_by: Maker | None = None  #: the job or task whose files the tree has
 
 
 class SetDataSet(LogCommand, frozen=True, tag="data.set"):

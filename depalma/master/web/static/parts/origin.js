@@ -99,7 +99,7 @@ export function JobOrigin({ job }) {
   const mayTake = job.after?.length > 0 || job.asked?.data?.length > 0 || job.asked?.options?.some(({ field }) => field === "each_file");
   const view = useFetched(mayTake && "/v1/origin", { jobs: job.id, limit: MAX_STEPS }, job.state);
   if (!view.error && !(view.data?.steps.length > 1)) return null;
-  // The page draws the job's dependencies already. Only a data set may lead to jobs that are not among them.
-  const show = ({ steps }) => html`<${Steps} steps=${steps} isDrawn=${steps.some(({ data }) => data.length > 0)} />`;
+  // The page draws the job's dependencies already. Only a data set leads to jobs that are not among them.
+  const show = ({ steps }) => html`<${Steps} steps=${steps} isDrawn=${steps.some(({ data }) => data.some((one) => one.made_by))} />`;
   return html`<${Card} title="How it was made" command=${ctl("origin", job.id)}>${loaded(view, show)}<//>`;
 }
