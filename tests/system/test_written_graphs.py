@@ -82,7 +82,6 @@ class User:
 
     def again(self, directory: Path, step: str, **env: str) -> dict[str, bytes]:
         """Runs a written graph, and returns the files of one of its steps."""
-        print((directory / "graph.yaml").read_text())
         self("submit", "--wait", "-f", "graph.yaml", at=directory, **env)
         return self.result(step, directory.with_name(f"{directory.name}-result"))
 
@@ -212,12 +211,14 @@ def test_the_results_of_what_is_no_step_become_inputs(here: User, there: User, t
     said = here("origin", job.strip(), "--output", tmp_path / "again", code=1)
     text = (tmp_path / "again/graph.yaml").read_text()
     for named in ("it calls a Python function", f"it read {work}/genome"):
-        assert named in said and named in " ".join(text.replace("#", "").split())
+        assert named in said
+        assert named in " ".join(text.replace("#", "").split())
     assert there.again(tmp_path / "again", "sum") == here.result("sum", tmp_path / "first")
 
     here("rm", shared)
     said = here("origin", job.strip(), "--output", tmp_path / "less", code=1)
-    assert "its files were removed" in said and f"sum (job {job.strip()}) is no step" in said
+    assert "its files were removed" in said
+    assert f"sum (job {job.strip()}) is no step" in said
 
 
 SEARCH = b"""
