@@ -10,7 +10,6 @@ import asyncio
 import hashlib
 import io
 import logging
-import os
 import time
 import zlib
 from collections.abc import AsyncIterator, Iterable, Mapping
@@ -20,7 +19,6 @@ from functools import partial
 from itertools import batched
 from operator import methodcaller
 from pathlib import Path
-from tarfile import BLOCKSIZE, REGTYPE
 from typing import NamedTuple
 
 from depalma.common.blob_files.errors import BadBlob, UnknownBlob
@@ -28,7 +26,7 @@ from depalma.common.event_loop import Slices
 from depalma.common.files import archive, task_files
 from depalma.errors import ArchiveError
 from depalma.master.blobs.service import BlobService, is_digest
-from depalma.master.blobs.store import blob_file
+from depalma.master.blobs.store import blob_path
 from depalma.model.data.manifests import Bytes, is_chunked
 
 log = logging.getLogger(__name__)
@@ -36,8 +34,8 @@ log = logging.getLogger(__name__)
 #: All listings together: those of two million files. Beyond it, only the answers to the last searches are kept.
 MAX_BYTES = 128 * 1024**2
 _ENTRY_BYTES, _SEARCHES, _FULL_FOR_S = 150, 8, 3600.0
-#: Archives up to this size are listed many at a time, and in memory if they unpack to at most the second.
-_SMALL_BYTES, _SMALL_TAR_BYTES, _AT_ONCE = 256 * 1024, 4 * 1024**2, 500
+#: Archives up to this size are listed many at a time.
+_SMALL_BYTES, _AT_ONCE = 256 * 1024, 500
 #: A file that is so much larger than its archive consists of holes, and hashing them could take years.
 _MOST_HOLES_BYTES = 16 * 1024**3
 _READ_S = 60.0
@@ -127,28 +125,8 @@ def _listings_of_small(store: Path, digests: Iterable[str]) -> dict[str, bytes]:
     listings = {}
     for digest in digests:
         with suppress(*_UNREADABLE):
-            file = os.open(blob_file(store, digest), os.O_RDONLY)  # `open` would need twice as many system calls.
-            try:
-                packed = os.read(file, _SMALL_BYTES)
-            finally:
-                os.close(file)
-            listings[digest] = listing_of_plain(packed) or listing_of(packed)
+            listings[digest] = listing_of(blob_path(store, digest).read_bytes())
     return listings
-
-
-def listing_of_plain(packed: bytes) -> bytes:
-    """Lists a small archive ten times as fast as `tarfile`; gives nothing if it has long names or sparse files."""
-    inflater = zlib.decompressobj(wbits=31)
-    tar, entries, start = inflater.decompress(packed, _SMALL_TAR_BYTES), [], 0
-    if not inflater.eof or b" path=" in tar or b" GNU.sparse." in tar:
-        return b""
-    while name := tar[start : start + 100].partition(b"\0")[0]:
-        kind, size_bytes = tar[start + 156 : start + 157], abs(int(tar[start + 124 : start + 135], 8))
-        start += BLOCKSIZE
-        if kind == REGTYPE:
-            entries.append(_mark(hashlib.sha256(tar[start : start + size_bytes]).hexdigest()) + name)
-        start += size_bytes + -size_bytes % BLOCKSIZE
-    return b"".join(entries)
 
 
 def listing_of(source: archive.Packed, largest_bytes: float = _MOST_HOLES_BYTES) -> bytes:

@@ -40,12 +40,9 @@ def reserve_of(directory: Path) -> int:
 
 def blob_path(directory: Path, digest: str) -> Path:
     """Returns where a store in this directory has a blob."""
-    return Path(blob_file(directory, digest))
-
-
-def blob_file(directory: Path, digest: str) -> str:
-    """Returns `blob_path` as a text, which is several times as fast."""
-    return f"{directory}/{_CHUNKED}/{digest}" if is_chunked(digest) else f"{directory}/{digest[:2]}/{digest[2:]}"
+    if is_chunked(digest):
+        return directory / _CHUNKED / digest
+    return directory / digest[:2] / digest[2:]
 
 
 def _close_opened(opening: Future[BufferedReader]) -> None:
@@ -90,8 +87,8 @@ class BlobStore:
         if digest in self._finishing or (is_chunked(digest) and digest not in self.chunked.sizes):
             return None
         try:
-            return os.stat(blob_file(self.directory, digest)).st_size if is_digest(digest) else None
-        except FileNotFoundError:
+            return self.path(digest).stat().st_size
+        except FileNotFoundError, ValueError:
             return None
 
     async def digests(self) -> list[str]:

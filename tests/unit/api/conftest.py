@@ -40,6 +40,7 @@ from depalma.master.leader.host_capacity import HostCapacity
 from depalma.master.leader.kept_files import KeptFiles
 from depalma.master.leader.leases import Leases
 from depalma.master.leader.rates import Rates
+from depalma.master.leader.reuse.comparison import Comparer
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import (
     AddHost,
@@ -147,6 +148,7 @@ class OneMaster:
         self.wall: Callable[[], float] = time.time
         self.spent: Callable[[], float] = time.thread_time
         self.sessions = AgentSessions(self, Leases(lease_times(10, 0.25)))
+        self.comparer = Comparer(self, self.sessions.queries)
         self.kept_files = KeptFiles(self, lambda task: task.cancelled() or task.result())
         self.barriers = 0
         self.trust = None

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from depalma.common.files import task_files
-from depalma.master.api.file_search import FileSearch, listing_of, listing_of_plain
+from depalma.master.api.file_search import FileSearch
 from depalma.master.state.commands import ForgetJobs
 from depalma.model import Dependency, Payload
 from tests.support.seeds import SEED
@@ -65,17 +65,6 @@ def lab(bench: Bench, tmp_path: Path) -> Lab:
 
 def steps_of(answer: Any) -> list[tuple[int, str, list[int] | None]]:
     return [(step["id"], step["standing"], step["indices"]) for step in answer["steps"]]
-
-
-def test_the_fast_listing_equals_the_thorough_one_or_declines(tmp_path: Path) -> None:
-    rng, declined = random.Random(SEED), []
-    for _ in range(100):
-        names = rng.sample(["a", "b c", "n" * 100, "n" * 101, "größe", "x=y", "0"], rng.randint(1, 3))
-        sizes = [0, 1, 511, 512, 513, 5000]
-        archive = packed(tmp_path, {name: rng.choice([rng.randbytes, bytes])(rng.choice(sizes)) for name in names})
-        assert listing_of_plain(archive) in (b"", listing_of(archive))
-        declined.append(not listing_of_plain(archive))
-    assert set(declined) == {True, False}
 
 
 async def test_the_first_success_is_shown_with_only_its_partners(lab: Lab) -> None:
