@@ -35,6 +35,7 @@ FREE_TEXT_AT = {
     "/v1/jobs/{job}/why": {"gpu_model"},
     "/v1/ranking": {"sort", "ends"},
     "/v1/job-names": {"task"},
+    "/v1/origin/steps": {"env"},
     "/v1/gpus": {"model"},
     "/v1/ps": {"job"},
     "/v1/tasks/{task}/live-files": {"path"},
@@ -142,7 +143,7 @@ async def test_bodies(stage: Bench, route: Route) -> None:
 async def test_parameters(stage: Bench, route: Route) -> None:
     """Those that say nothing, and one that there is not."""
     body = good(inspect.type_info(route.body.type)) if route.body else None
-    required = {"jobs": "1"} if route.path == "/v1/ranking" else {}
+    required = {"jobs": "1"} if route.path in ("/v1/ranking", "/v1/origin", "/v1/origin/steps") else {}
     for name in sorted(route.query - FREE_TEXT - FREE_TEXT_AT.get(route.path, set())):
         for text in ("", "é", "nan", "1e999"):
             detail = await refusal(stage, route, body, **required | {name: text})

@@ -77,7 +77,7 @@ async def test_braces_that_are_no_replacement_strings_stay(bench: Bench) -> None
 
 
 async def test_a_copy_cannot_drop_the_values_that_its_options_use(bench: Bench) -> None:
-    job = msgspec.to_builtins(MAP) | {"env": {"A": "{x}"}}
+    job = msgspec.to_builtins(MAP) | {"outputs": ["{x}"]}
     earlier = (await bench.post("/v1/jobs", job, 201))["id"]
-    refusal = await bench.post(f"/v1/jobs/{earlier}/like", {"command_line": "printenv A", "task": 0}, 400)
+    refusal = await bench.post(f"/v1/jobs/{earlier}/like", {"command_line": "make", "task": 0}, 400)
     assert "--env or --output needs {x}" in refusal["detail"]

@@ -60,6 +60,7 @@ BY_KEYWORD = {
     "cwd": Sample("~/x", "~/x"),
     "each_file": Sample("job:1/a/../*.txt", "job:1/a/../*.txt"),
     "entrypoint": Sample("", ""),  # A program needs an image.
+    "no_reuse": Sample(True, True, needs=("reuse",)),
     "env": Sample("A=1", {"A": "1"}),
     "gang": Sample("all", "all"),
     "uses": Sample("abc", ["abc"], ("project", "python")),
@@ -208,6 +209,8 @@ class Trip:
     def like(self) -> None:
         # A copy belongs to the user who submits it.
         copy = replace(self.expected, user=self.plain.user) if self.option.copied else self.plain
+        if self.option.field == "no_reuse":  # The `reuse` beside it is copied.
+            copy = replace(self.expected, no_reuse=False)
         self.check(self.client.submit_like(self.id), expected=copy)
         self.check(self.lab.ctl("submit", "--like", self.id), expected=copy)
         if self.has("submit"):

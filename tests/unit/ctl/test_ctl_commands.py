@@ -32,7 +32,7 @@ NEEDS_CLUSTER = {
     "logs": (["1.0"], 4),
     "result": (["1.0"], 4),
     **{name: ([], 4) for name in ("ui", "host search")},
-    **{name: (["1"], 4) for name in ("why", "host tasks", "code diff")},
+    **{name: (["1"], 4) for name in ("why", "origin", "host tasks", "code diff")},
     "cancel": (["1"], 4),
     "rm": (["1"], 4),
     "prune": (["1.0"], 4),

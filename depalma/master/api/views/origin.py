@@ -14,7 +14,7 @@ from depalma.common.files.names import escaped
 from depalma.master.api.ancestry import Ancestor, Tasks, jobs_behind, look_up, own_files
 from depalma.master.api.context import Api
 from depalma.master.api.permissions import check_job, not_a_reader_of_archived
-from depalma.master.api.problems import Problem
+from depalma.master.api.problems import bad_field
 from depalma.master.api.redaction import shown_to
 from depalma.master.api.request_parsing import integer, query_integer
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
@@ -43,11 +43,11 @@ async def origin(api: Api, request: web.Request) -> web.StreamResponse:
     With the `sha256` of a file instead, it shows the tasks that have the file, and the steps behind the first. Repeat
     the request while there are no `matches`. `limit` is the number of steps that are followed.
     """
-    if ("jobs" in request.query) == ("sha256" in request.query):
-        raise Problem("bad_field", "give either jobs or sha256")
+    if "jobs" in request.query and "sha256" in request.query:
+        raise bad_field("sha256", request.query["sha256"], "either this or jobs")
     most = query_integer(request, "limit", MAX_GRAPH, least=1, most=MAX_GRAPH)
-    if "jobs" in request.query:
-        answer, results = ResultOrigin(), await results_in(api, request.query["jobs"])
+    if "sha256" not in request.query:
+        answer, results = ResultOrigin(), await results_in(api, request.query.get("jobs", ""))
     else:
         answer = await tasks_with_file(api, request, request.query["sha256"])
         results = {one.job: {one.task} for one in answer.matches[:1]}
@@ -71,6 +71,7 @@ async def results_in(api: Api, text: str) -> dict[int, Tasks]:
             results |= dict.fromkeys(range(first, integer(ends[2], "jobs", least=first, most=most) + 1))
             continue
         job_text, is_task, _ = entry.partition(".")
+        integer(job_text, "jobs", least=1)
         job = await _readable_job(api, job_text)
         tasks = results.get(job.id, set())
         results[job.id] = tasks | {task_index(job, entry)} if is_task and tasks is not None else None

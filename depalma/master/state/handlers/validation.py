@@ -628,9 +628,9 @@ def _after_problem(spec: JobSpec) -> LogCommandRejected | None:
     if len(after) > MAX_AFTER:
         return bad_field("after", f"{len(after)} dependencies", f"at most {MAX_AFTER}")
     awaited, whole = [one for one in after if one.best is None], {one.job for one in after if one.is_on_whole_job}
-    for one in after:
-        if one.best is not None and not (_is_best_input(one) and one.job in whole):
-            allowed = "a name such as -accuracy, for files or a checkpoint, beside a dependency on the whole job"
+    for place, one in enumerate(after):
+        if one.best is not None and not (_is_best_input(one) and one.job in whole and place >= len(awaited)):
+            allowed = "a name such as -accuracy, for files or a checkpoint, last, beside a dependency on the whole job"
             return bad_field("after.best", one.best, allowed)
     if len({(one.job, one.each, one.task) for one in awaited}) < len(awaited):
         return bad_field("after", [one.job for one in after], "each job once, and its tasks of equal index once")

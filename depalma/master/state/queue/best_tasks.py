@@ -6,6 +6,8 @@ dependency on the same job. When that is met, the choice is written into the spe
 
 from __future__ import annotations
 
+from itertools import takewhile
+
 from msgspec.structs import replace
 
 from depalma.master.state.cluster_state import ClusterState
@@ -48,8 +50,9 @@ def choose(job: Job, source: Job) -> Steps[None]:
 
     Errors: NoBest, NoCheckpoint.
     """
-    for place, one in enumerate(job.spec.after):
-        if one.best is not None and one.job == source.id:
+    # They stand last, so a job that waits for thousands of others does not search these at the end of each.
+    for place in takewhile(lambda at: job.spec.after[at].best is not None, reversed(range(len(job.spec.after)))):
+        if (one := job.spec.after[place]).job == source.id and one.best is not None:
             task = (yield from best_of(source, one.best)) if one.task is None else one.task
             chosen = replace(one, task=task, checkpoint_task=task if one.checkpoint else None)
             job.change_spec({"after": (*job.spec.after[:place], chosen, *job.spec.after[place + 1 :])})
