@@ -12,6 +12,7 @@ import re
 import shlex
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import lru_cache
+from itertools import count
 from typing import NamedTuple
 
 from depalma.model.jobs import JOB_SLOT, Columns
@@ -284,13 +285,15 @@ def with_constants(line: str, place: re.Pattern[str], value_of: Callable[[re.Mat
     A plain value is written out. Any other is assigned to a variable first, in a form that has no replacement string.
     """
     shell, position, pieces, variables = _ShellText(), 0, list[str](), dict[str, str]()
+    # `Template.line` has no such names, but the line of a written graph has those of its earlier parameters.
+    unused = (name for number in count(1) if (name := f"_constant{number}") not in line)
     for match in place.finditer(line):
         before, position, value = shell.before_value(line[position : match.start()]), match.end(), value_of(match)
         quote, may_join = shell.quote, shell.is_in_document or re.search(r"(\$\w+|\\)\Z", before)
         if re.fullmatch(r"[\w@%+=:,./-]+", value) and not may_join:
             pieces += before, value if quote else f"'{value}'"
         else:
-            name = variables.setdefault(value, f"_value{len(variables) + 1}")
+            name = variables.get(value) or variables.setdefault(value, next(unused))
             pieces += before, _reference([name], _Place(before, match, quote))
     assignments = "".join(f"{name}={shlex.quote(value)}; " for value, name in variables.items())
     return assignments.replace("{", "{''") + "".join(pieces) + line[position:]

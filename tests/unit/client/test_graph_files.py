@@ -96,15 +96,24 @@ PIECES = ("{}", "{1}", "{#}", "{v}", "{=1=}", "$1", "$(echo no)", "\nEND\n", "EN
 
 
 @pytest.mark.parametrize("line", LINES)
-@pytest.mark.parametrize("is_map", [False, True])
-def test_a_value_in_a_line_is_one_word_and_never_code(line: str, *, is_map: bool) -> None:
-    chance = random.Random(f"{SEED} {line} {is_map}")
+@pytest.mark.parametrize(("is_map", "reuse"), [(False, False), (True, False), (True, True)])
+def test_a_value_in_a_line_is_one_word_and_never_code(line: str, *, is_map: bool, reuse: bool) -> None:
+    chance = random.Random(f"{SEED} {line} {is_map} {reuse}")
     values = ("".join(chance.choices(PIECES, k=chance.randint(0, 5))).rstrip("\n") for _ in range(8))
     for value in ("END", "2", "{}", *values):
-        step = {"command": f"{line}; : {{}}", "arguments": ["item"]} if is_map else {"command": line}
-        job = specs_of({"parameters": {"v": value}, "jobs": {"a": step}})["a"]
+        cell = "".join(chance.choices(PIECES, k=3)) if is_map else ""
+        step = {"command": f"{line}; printf %s {{}}", "arguments": [cell]} if is_map else {"command": line}
+        job = specs_of({"parameters": {"v": value}, "reuse": reuse, "jobs": {"a": step}})["a"]
         argv = argv_of(job.spec, job.arguments[0].decode() if is_map else None)
-        assert subprocess.run(argv, capture_output=True, text=True, check=True).stdout == value
+        assert subprocess.run(argv, capture_output=True, text=True, check=True).stdout == value + cell
+
+
+def test_a_line_whose_parameters_were_filled_in_takes_further_ones() -> None:
+    line = "printf %s"
+    for value in ("a b", "c'd", "e f"):
+        spec = specs_of({"parameters": {"v": value}, "jobs": {"a": {"command": line + " {v}"}}})["a"].spec
+        line = spec.line
+    assert subprocess.run(argv_of(spec), capture_output=True, text=True, check=True).stdout == "a bc'de f"
 
 
 @pytest.mark.parametrize(
