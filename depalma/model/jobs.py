@@ -194,6 +194,7 @@ class Columns(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     literal_braces: bool = False  #: only `{}` is replaced
     mixed: tuple[int, ...] = ()  #: the columns, from 0, in which the rows of some group disagree; no task may use them
     appends: bool = True  #: `{}` is appended to a command that has no replacement string
+    has_default_by: bool = False  #: the user has not chosen the `by` of these named columns; it may be a row's number
 
 
 class Script(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):

@@ -220,6 +220,7 @@ class ColumnsJson(TypedDict, total=False):
     literal_braces: bool
     mixed: list[int]
     appends: bool
+    has_default_by: bool
 
 class CurrentGpuUseJson(TypedDict, total=False):
     busy_percent: float | None
