@@ -101,7 +101,7 @@ def test_a_value_in_a_line_is_one_word_and_never_code(line: str, *, is_map: bool
     chance = random.Random(f"{SEED} {line} {is_map} {reuse}")
     values = ("".join(chance.choices(PIECES, k=chance.randint(0, 5))).rstrip("\n") for _ in range(8))
     for value in ("END", "2", "{}", *values):
-        cell = "".join(chance.choices(PIECES, k=3)) if is_map else ""
+        cell = "".join(chance.choices(PIECES, k=3)).replace("{v}", "v") if is_map else ""
         step = {"command": f"{line}; printf %s {{}}", "arguments": [cell]} if is_map else {"command": line}
         job = specs_of({"parameters": {"v": value}, "reuse": reuse, "jobs": {"a": step}})["a"]
         argv = argv_of(job.spec, job.arguments[0].decode() if is_map else None)
