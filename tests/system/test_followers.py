@@ -63,6 +63,21 @@ def test_what_is_known_at_submission_refuses_it(
     assert message in ctl("submit", "-f", "graph.yaml", code=None).stderr
 
 
+def test_two_sheets_without_by_are_refused(ctl: Ctl, tmp_path: Path) -> None:
+    write(tmp_path, GRAPH.replace("other.csv, by: sample", "other.csv"))
+
+    assert "qc has no {lane}, and call has no {depth}" in ctl("submit", "-f", "graph.yaml", code=None).stderr
+
+
+def test_a_follower_reads_the_path_in_a_cell(client: Client, tmp_path: Path) -> None:
+    (path := tmp_path / "a").write_text("A")
+    first = client.command(["true"], arguments={"f": [path]})
+
+    assert client.command(["cat", "{f}"], after_each=first, reads="{f}", reuse=True).wait(60).logs() == "A"
+    with pytest.raises(Rejected, match="follows no map"):
+        client.command(["true"], after_each=client.command(["true"]), reads="{f}", reuse=True)
+
+
 def test_nothing_is_appended_to_a_command_that_gets_values_in_variables(client: Client) -> None:
     job = client.command(["sh", "-c", "echo $SEED $#", "sh"], arguments=["7"], env={"SEED": "{}"})
 

@@ -90,6 +90,8 @@ def local_files(pattern: str) -> Table:
     paths = sorted(set(islice(filter(os.path.isfile if means_all_files(pattern) else None, matching), MAX_FILES + 1)))
     if not 0 < len(paths) <= MAX_FILES:
         found = f"more than {MAX_FILES:,} files match" if paths else f"nothing matches in {os.getcwd()}"
+        if re.search(r"\{.*\}", pattern) and not paths:
+            found += ", and its braces stand for no parameter of a graph, so they are mere text"
         raise BadItems(f"{pattern}: {found}; files in the cluster are written job:NAME/GLOB or data:NAME/GLOB")
     return Table([(path,) for path in paths])
 
@@ -189,8 +191,10 @@ def items_of(table: Table, texts: Texts, *, may_have_names: bool = True) -> Item
     if texts.by:
         columns, rows = _grouped(columns, rows, texts, template)
     in_task = _as_tasks_find_them(rows, columns, texts.own_inputs)
-    is_named = may_have_names and len(rows) <= MAX_FILES
-    by = texts.by or (item_names.default_by(columns, in_task) if is_named else "")
+    by, own_paths = texts.by, [entry.split("=", 1)[-1] for entry in texts.own_inputs]
+    if not by and may_have_names and len(rows) <= MAX_FILES:
+        by = item_names.default_by(columns, in_task, own_paths)
+        columns = replace(columns, has_default_by=any(names))
     return Items(template, replace(columns, in_rows=columns.count > 1 or template.is_numbered), by, in_task, rows)
 
 

@@ -47,6 +47,11 @@ def command_job(argv: Sequence[str], options: Mapping[str, Any], *, is_line: boo
     table, note = _table_of(sources, texts)
     hosts = job.spec.hosts or 1
     items = item_sources.items_of(table, texts, may_have_names=not job.spec.open and hosts == 1)
+    if sources and texts.own_inputs:
+        from depalma.client.transfers.own_files import beside_own_files
+
+        if (inputs := beside_own_files(shared["inputs"], texts.own_inputs, items)) != shared["inputs"]:
+            job = specs.command_job(argv, cwd=cwd, indices=array, options=options | {"inputs": inputs}, is_line=is_line)
     if sources:
         job = replace(job, note=note, arguments=[], spec=replace(job.spec, count=0))
     return _with_items(job, items, texts, hosts)

@@ -178,12 +178,11 @@ class _Writer:
                 places = yield from self._inputs.add(own.tree, partial(download_tree, own.tree))
                 above = next((here.removesuffix(name) for name, here in places.items()), "")
             inputs += (f"{above}{path}={path}" if above else path for path in own.paths)
-        # Without `by`, the cells of a job with own files are the parts of its names, and other jobs have only numbers.
-        by = spec.by or "/".join(f"{{{place + 1}}}" for place in range(columns.count if own else 0))
-        default = default_by(columns, rows) if len(rows) <= MAX_FILES and not spec.hosts else ""
+        by, is_named = spec.by, len(rows) <= MAX_FILES and not spec.hosts
+        default = default_by(columns, rows, own.paths if own else ()) if is_named else ""
         if default and not by:
-            self._doubts.append("its results were in numbered directories, and those of the step have names")
-        keys = {"by": by} if by and (columns.names or by not in (default, "{1}")) else {}
+            self._doubts.append("its results were in directories with other names than those of the step")
+        keys = {"by": by} if by and (columns.names or by != default) else {}
         if not columns.names:
             return {"arguments": [list(row) if len(row) > 1 else row[0] for row in rows]} | keys
         sheet = _sheet(columns.names, rows, texts_of(typed_words(spec), {"by": by, "inputs": inputs}))

@@ -8,7 +8,7 @@ import stat
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -16,7 +16,7 @@ from depalma.client.api_call import ApiCall
 from depalma.client.jobs import outdated_inputs
 from depalma.client.output.progress_bar import TransferBar
 from depalma.client.transfers import blobs
-from depalma.common.files import links, names, walker
+from depalma.common.files import links, names, task_files, walker
 from depalma.common.files.tree_packing import TreePacker, scan
 from depalma.common.files.walker import Found
 from depalma.errors import ArchiveError
@@ -58,6 +58,13 @@ def pack_own_files(entries: Sequence[str], items: Items, numbers: Iterable[int])
                 raise ArchiveError(f"{found.path}: the link leads to {found.link}, which is no file and not in {name}")
             packer.add(found._replace(name=f"{name}/{found.name}"))
     return PackedFiles(each_file, packer, packer.lay_out(), stamps)
+
+
+def beside_own_files(shared: Sequence[Any], entries: Sequence[str], items: Items) -> list[Any]:
+    """Returns the inputs of all tasks, whose short names yield to the files that `entries` give to any one task."""
+    paths = [entry.split("=", 1)[-1] for entry in entries] if shared else []
+    taken = {posixpath.normpath(filled(path, row, 0, items.columns.names)) for path in paths for row in items.rows}
+    return [task_files.clear_of(taken, entry) for entry in shared]
 
 
 def _each_file(entries: Sequence[str], columns: Columns) -> EachFile:

@@ -7,14 +7,15 @@ be sent is an error. Pipes, sockets and devices have no contents, and are skippe
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import tarfile
 import time
 import zlib
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from pathlib import Path, PurePath
-from typing import IO, NamedTuple
+from typing import IO, Any, NamedTuple
 
 from blake3 import blake3
 
@@ -229,6 +230,13 @@ def input_members(entries: Sequence[str | os.PathLike[str]]) -> list[Member]:
     return sorted(members.items())
 
 
+def clear_of(taken: Container[str], entry: Any) -> Any:
+    """Returns an entry of the inputs without its short name, if that is taken and the entry has another."""
+    if not os.path.exists(entry) or (one := _parse_input(os.fspath(entry))).name not in taken:
+        return entry
+    return f"{os.fspath(entry)}={one.typed}"
+
+
 def local_paths(entries: Sequence[str | os.PathLike[str]]) -> dict[str, str]:
     """Returns the absolute path of each of the user's entries, by its text."""
     parts = {os.fspath(entry): _split_input(os.fspath(entry)) for entry in entries}
@@ -250,6 +258,11 @@ def _parse_input(text: str) -> _Input:
     if name.startswith("/"):
         raise ArchiveError(f"{text}: an input arrives below the directory where the task starts; give a relative NAME")
     name = name.rstrip("/")
+    if not path.exists() and re.search(r"\{.*\}", text):
+        raise ArchiveError(
+            f"{text}: no such file, and its braces stand for no parameter of a graph. A job sends files by a column "
+            "only if it names the sheet itself: give it csv, with after-each beside it"
+        )
     if not path.exists():
         raise ArchiveError(f"{text}: no such file or directory")
     if not (path.is_file() or path.is_dir()):

@@ -219,6 +219,9 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
     upload = bool(tasks.numbers) and (options["reuse"] or not options["dry_run"])  # The leader compares the files.
     fields = given.fields() | {"columns": tasks.items.columns, "by": tasks.items.by}
     if texts.own_inputs:
+        from depalma.client.transfers.own_files import beside_own_files
+
+        ctx.params["inputs"] = tuple(beside_own_files(ctx.params["inputs"], texts.own_inputs, tasks.items))
         fields["each_file"] = own_files_of(session, texts.own_inputs, tasks.items, tasks.numbers, upload=upload)
     spec = job_spec(ctx, given, fields=fields, upload=upload)
     if finds_later:

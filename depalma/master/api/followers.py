@@ -70,6 +70,8 @@ class Followers:
                 raise Problem("job_removed", f"after_each: the items of job {source.id} were removed")
         after = tuple(replace(one, by_name=one.each and one.job in named) for one in spec.after)
         if not (named and lacks_source):
+            for path in (path for path in spec.reads if path.startswith("{") and not (has_source or spec.open)):
+                raise ValueError(f"reads: {path} has no value, since this job has no items and follows no map")
             return replace(spec, after=after)
         after = tuple(replace(one, gives_tasks=one.by_name and one.job == named[0]) for one in after)
         return as_follower(replace(spec, after=after), self._spec_of(named[0]))

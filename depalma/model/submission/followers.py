@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import posixpath
+from collections.abc import Mapping, Sequence
+from itertools import filterfalse
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -10,13 +12,14 @@ from msgspec.structs import replace
 from depalma.model.jobs import Columns, EachFile, JobSpec
 from depalma.model.submission.cells import used_cells
 from depalma.model.submission.item_names import by_problem, by_text, groups_of, mixed_problem
-from depalma.model.submission.map_rows import NamedRow
+from depalma.model.submission.map_rows import NamedRow, Row
 from depalma.model.submission.map_template import REPLACEMENT, unknown_names
 from depalma.model.submission.typed_commands import typed_words
 
 #: The `each_file` of a job whose items are those of another.
 FOLLOWS = EachFile(paths=())
 _NAMED_ITEMS = 5
+_GIVE_BY = "to pair different sheets, give both a `by`, such as the column of the samples"
 
 
 class Items(NamedTuple):
@@ -25,6 +28,7 @@ class Items(NamedTuple):
     label: str  #: how messages name the job
     spec: JobSpec
     rows: Sequence[NamedRow]
+    examples: Mapping[int, str] = {}  #: for messages, a group that disagrees in a mixed column, if one is known
 
     @property
     def columns(self) -> Columns:
@@ -42,6 +46,7 @@ def as_follower(spec: JobSpec, giver: JobSpec) -> JobSpec:
         for name in unknown_names(word, columns.names):
             raise ValueError(by_problem(f"{{{name}}}", columns))
     by = spec.by or (giver.by if _has_only_headings(giver.by, columns) else "")
+    columns = replace(columns, has_default_by=columns.has_default_by and not spec.by)
     return replace(spec, each_file=FOLLOWS, columns=columns, by=by)
 
 
@@ -54,19 +59,22 @@ def items_of_follower(label: str, spec: JobSpec, giver: Items) -> Items:
     regroups = bool(spec.by) and not (spec.by == giver.spec.by and _has_only_headings(spec.by, columns))
     used = used_cells(spec, is_named=True)
     if lost := set(columns.mixed).intersection([*used, *(_columns_of(spec.by, columns) if regroups else ())]):
-        raise ValueError(f"{_heading(columns, min(lost))} has no single value in the groups of {giver.label}")
-    mixed = set(columns.mixed)
+        heading, example = _heading(columns, min(lost)), giver.examples.get(min(lost), "")
+        raise ValueError(f"{heading} has no single value in the groups of {giver.label}{example}")
+    mixed, examples = set(columns.mixed), dict(giver.examples)
     if regroups:
         groups = groups_of(spec.by, columns, rows)
         for place in filter(groups.mixed.__contains__, used):
             raise ValueError(f"{mixed_problem(groups, columns, rows, place)} of {giver.label}")
         mixed.update(groups.mixed)
+        for place, pair in groups.mixed.items():
+            examples[place] = f": {' and '.join(_cell_of(rows[one], place) for one in pair)}"
         rows = [
             NamedRow(("" if place in mixed else cell for place, cell in enumerate(rows[members[0]])), name)
             for name, members in groups.members.items()
         ]
     own = replace(spec.columns or Columns(), mixed=tuple(sorted(mixed)))
-    return Items(label, replace(spec, columns=own, count=len(rows)), rows)
+    return Items(label, replace(spec, columns=own, count=len(rows)), rows, examples)
 
 
 def mixed_use_problem(spec: JobSpec) -> str:
@@ -80,8 +88,10 @@ def mixed_use_problem(spec: JobSpec) -> str:
 def partners(own: Items, other: Items, *, takes_all: bool) -> tuple[list[int], bool]:
     """Returns the `positions` and `is_shared` of a `PairTable`.
 
-    Errors: ValueError for a task without a partner, and with `takes_all` for an item that is nobody's partner.
+    Errors: ValueError for a task without a partner, and with `takes_all` for an item that is nobody's partner; also
+    for different sheets, unless the user has chosen the `by` of both.
     """
+    compared = _columns_to_compare(own, other)
     by, is_shared = own.spec.by, False
     are_named_alike = by == other.spec.by and _has_only_headings(by, own.columns)  # The names need not be made again.
     if not are_named_alike and _can_name(own, other):
@@ -105,7 +115,38 @@ def partners(own: Items, other: Items, *, takes_all: bool) -> tuple[list[int], b
         raise ValueError(f"there is no partner for {_some(alone)} in {other.label}, which has {others}")
     if left_out and takes_all:
         raise ValueError(f"{other.label} also has {_some(left_out)}, which no task would take")
+    finer, coarser = (own, other) if is_shared else (other, own)
+    for heading in compared:
+        at, there = finer.columns.names.index(heading), coarser.columns.names.index(heading)
+        for row, position in zip(finer.rows, positions, strict=True):
+            if position >= 0 and _differ(row[at : at + 1], (partner := coarser.rows[position])[there : there + 1]):
+                cells = f"{_cell_of(row, at)} in {finer.label}, but {_cell_of(partner, there)} in {coarser.label}"
+                raise ValueError(f"partners differ in {{{heading}}}: {cells}; {_GIVE_BY}")
     return positions, is_shared
+
+
+def _columns_to_compare(own: Items, other: Items) -> list[str]:
+    """Returns the headings in which partners must agree. Errors: ValueError if each job has one that the other lacks.
+
+    A default name may be the number of a row, which means nothing in another sheet.
+    """
+    ours, theirs = ([*filter(None, one.columns.names)] for one in (own, other))
+    if not (own.columns.has_default_by or other.columns.has_default_by):
+        return []
+    common = {*ours} & {*theirs}
+    for only_ours, only_theirs in zip(*(filterfalse(common.__contains__, one) for one in (ours, theirs)), strict=False):
+        raise ValueError(f"{other.label} has no {{{only_ours}}}, and {own.label} has no {{{only_theirs}}}; {_GIVE_BY}")
+    mixed = {name for one in (own, other) for at in one.columns.mixed for name in one.columns.names[at : at + 1]}
+    return [name for name in ours if name in common and name not in mixed]
+
+
+def _differ(one: Row, other: Row) -> bool:
+    """Compares cells, apart from the leading `/` or `..` that a cell loses in a job that sends its file."""
+    return one != other and len({posixpath.normpath("/./" + "".join(cell)) for cell in (one, other)}) > 1
+
+
+def _cell_of(row: NamedRow, place: int) -> str:
+    return f"{row.name!r} has {''.join(row[place : place + 1])[:100]!r}"
 
 
 def _can_name(naming: Items, named: Items) -> bool:

@@ -1,13 +1,13 @@
 """The names of the items of a job, which are the directories of their results (docs/adr/0091). [pure]
 
 `JobSpec.by` is the heading of a column, or a text with replacement strings. Filled with a task's cells, it gives the
-task's name.
+task's name, which is one visible directory. Only a task for a file has no `by`, and is named by its path.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -17,8 +17,6 @@ from depalma.model.submission.map_template import REPLACEMENT, filled, unknown_n
 from depalma.model.text.amounts import counted
 
 MAX_NAME_BYTES = 255
-#: Half of the depth that files may have, so that some is left for the results.
-_MAX_DEPTH = 50
 _PLAIN_HEADING = re.compile(r"[^\W\d]\w*")
 
 
@@ -54,7 +52,8 @@ def namer(by: str, columns: Columns) -> Callable[[Row], str]:
     text = by_text(by, columns)
 
     def name(row: Row) -> str:
-        return _as_path(row.name if isinstance(row, NamedRow) else filled(text, row, 0) if by else "/".join(row))
+        value = row.name if isinstance(row, NamedRow) else filled(text, row, 0) if by else "/".join(row)
+        return _as_directory(value) if by else _as_path(value)
 
     return name
 
@@ -62,6 +61,11 @@ def namer(by: str, columns: Columns) -> Callable[[Row], str]:
 def by_text(by: str, columns: Columns) -> str:
     """Returns `by` as a text whose replacement strings are positions: `{2}` for the heading of the second column."""
     return f"{{{columns.names.index(by) + 1}}}" if by and by in columns.names else with_positions(by, columns.names)
+
+
+def _as_directory(value: str) -> str:
+    """Returns a name that `*` matches. A leading `-` stays, since it is the sign of a number."""
+    return _as_path(re.sub(r"/|\A\.", "_", value))
 
 
 def _as_path(value: str) -> str:
@@ -91,9 +95,9 @@ def names_problem(names: Iterable[str]) -> str:
     for name in names:
         if not name:
             return "an item has an empty name"
-        if len(name.encode()) > MAX_NAME_BYTES or name.count("/") >= _MAX_DEPTH:
-            return f"the name {name[:60]!r}… has more than {MAX_NAME_BYTES} bytes or {_MAX_DEPTH} parts"
-        if "\0" in name or name.partition("/")[0] == ".depalma":
+        if len(name.encode()) > MAX_NAME_BYTES:
+            return f"the name {name[:60]!r}… has more than {MAX_NAME_BYTES} bytes"
+        if "\0" in name:
             return f"{name!r} cannot be the name of a directory"
     return clash_problem(names)
 
@@ -113,14 +117,17 @@ def clash_problem(names: Iterable[str]) -> str:
     return ""
 
 
-def default_by(columns: Columns, rows: Sequence[Row]) -> str:
-    """Returns the `by` of rows for which the user gives none; empty if they cannot all have a name of their own.
+def default_by(columns: Columns, rows: Sequence[Row], own_paths: Collection[str] = ()) -> str:
+    """Returns the `by` of rows for which the user gives none; empty for files, and for rows that must be numbered.
 
-    It joins the first column and each further one that tells more rows apart.
+    It joins the first column and each further one that tells more rows apart. Columns without a heading come
+    last, since programs write the numbers of rows so. `own_paths` are those at which a task finds its own files.
     """
+    if columns.count == 1 and not columns.names and ("{}" in own_paths or "{1}" in own_paths):
+        return ""
     places: list[int] = []
     kinds, found = [0] * len(rows), 0  # Rows have the same kind if the chosen columns do not tell them apart.
-    for place in range(columns.count):
+    for place in sorted(range(columns.count), key=lambda place: not any(columns.names[place : place + 1])):
         numbers: dict[tuple[int, Row], int] = {}
         finer = [
             numbers.setdefault((kind, row[place : place + 1]), len(numbers))
@@ -130,8 +137,11 @@ def default_by(columns: Columns, rows: Sequence[Row]) -> str:
             places, kinds, found = [*places, place], finer, len(numbers)
         if found == len(rows):
             by = "_".join(_string_of(columns, one) for one in places)
-            return "" if names_problem(map(namer(by, columns), rows)) else by
-    return ""
+            if not names_problem(map(namer(by, columns), rows)):
+                return by
+            break
+    # Tasks with own files always have names. If not even all cells tell them apart, the job is refused.
+    return "_".join(_string_of(columns, one) for one in range(columns.count if own_paths else 0))
 
 
 def _string_of(columns: Columns, place: int) -> str:
@@ -154,7 +164,7 @@ def groups_of(by: str, columns: Columns, rows: Sequence[Row]) -> Groups:
             for place in range(columns.count):
                 if row[place : place + 1] != first[place : place + 1]:
                     mixed.setdefault(place, (members[0], position))
-    names = list(map(_as_path, by_value))
+    names = list(map(_as_directory, by_value))
     if "" in names:
         raise ValueError(f"row {list(by_value.values())[names.index('')][0] + 1} has no value that can be a name")
     if problem := names_problem(names):

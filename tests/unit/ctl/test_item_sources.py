@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+import tarfile
 import tempfile
 from pathlib import Path
 from typing import Any
@@ -66,7 +67,11 @@ def paths_of(job: PreparedJob) -> list[list[str]]:
         ),
         ("e {site} {6}", {"csv": "s.csv", "arguments": ["x"]}, "--csv s.csv CMD ::: x", "a_1 a_2 b_1"),
         ("e {a} {b}", {"arguments": {"a": [1, 2], "b": ["x"]}}, "--header : CMD ::: a 1 2 ::: b x", "1 2"),
-        ("e {}", {"arguments": ["/x/a b", 2]}, "CMD ::: '/x/a b' 2", "x/a b 2"),
+        ("e {}", {"arguments": ["/x/a b", 2]}, "CMD ::: '/x/a b' 2", "_x_a b 2"),
+        ("e {}", {"arguments": ["WT/KO", ".5", "-1", ".."]}, "CMD ::: WT/KO .5 -1 ..", "WT_KO _5 -1 _."),
+        ("e {}", {"arguments": ["raw/b.fq"], "inputs": ["{}"]}, "--input {} CMD ::: raw/b.fq", "raw/b.fq"),
+        ("e {}", {"arguments": ["more/c"], "inputs": ["raw/{}.fq"]}, "--input raw/{}.fq CMD ::: more/c", "more_c"),
+        ("e {}", {"each_file": "raw/b*", "by": "{}"}, "--each-file raw/b* --by {} CMD", "raw_b.fq"),
         ("e {}", {"arguments": ["a", "a"]}, "CMD ::: a a", ""),
         ("e {}", {"each_file": "raw/*"}, "--each-file raw/* CMD", "raw/a1.fq raw/a2.fq raw/b.fq raw/more"),
         ("e {}", {"each_file": "**/*.fq", "by": "{/.}"}, "--each-file **/*.fq --by {/.} CMD", "a1 a2 b c"),
@@ -100,6 +105,8 @@ def test_python_and_map_have_the_same_tasks(line: str, options: dict[str, Any], 
         ("e", {"each_file": "raw/*"}, "no csv beside it"),
         ("e", {"csv": None, "arguments": "s.csv"}, "is given as csv"),
         ("e", {"csv": None, "each_file": "raw/*.bam"}, "raw/*.bam: nothing matches"),
+        ("e", {"csv": None, "each_file": "{site}/*"}, "its braces stand for no parameter"),
+        ("e", {"csv": None, "inputs": ["{bed}"]}, "only if it names the sheet itself"),
         ("e {site}", {"inputs": ["{site}.fq"]}, "north.fq: no such file or directory ({site}.fq in row 1)"),
         ("e {site}", {"inputs": ["../{site}"]}, "write the input as ../{site}=in/{site}, and use in/{site} in the"),
     ],
@@ -115,6 +122,22 @@ def test_a_group_keeps_only_the_cells_in_which_its_rows_agree() -> None:
     assert job.spec.columns
     assert job.spec.columns.mixed == (1, 3, 4)
     assert b"raw" not in b"".join(job.arguments or ())
+
+
+def test_rows_with_files_of_their_own_never_fall_back_to_nested_names() -> None:
+    job = job_of("e", arguments=[["a/b", "raw/b.fq"], ["a_b", "raw/a1.fq"]], inputs=["{2}"])
+
+    assert names_of(job) == "a_b_raw_b.fq a_b_raw_a1.fq"
+
+
+def test_the_short_name_of_an_input_yields_to_the_file_of_a_task() -> None:
+    Path("b.fq").write_text("own")
+    job = job_of("e", arguments=["b.fq"], inputs=["{}", "raw/b.fq", "raw/a1.fq"])
+
+    assert job.inputs
+    job.inputs.seek(0)
+    with tarfile.open(fileobj=job.inputs) as archive:
+        assert archive.getnames() == ["a1.fq", "raw/b.fq"]
 
 
 def test_an_empty_cell_sends_no_file_and_stays_a_word() -> None:

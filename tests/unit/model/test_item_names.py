@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 
 import pytest
 
@@ -14,7 +15,6 @@ from depalma.model.submission.item_names import (
     mixed_problem,
     name_of,
     namer,
-    names_problem,
 )
 from depalma.model.submission.map_rows import Row, argument_of
 from tests.support.seeds import SEED
@@ -25,7 +25,7 @@ LANES: list[Row] = [("a", "1", "raw/a1.fq"), ("b", "1", "raw/b1.fq"), ("a", "2",
 
 @pytest.mark.parametrize(
     ("by", "name"),
-    [("sample", "a"), ("{sample}_{lane}", "a_1"), ("the file", "raw/a1.fq"), ("{the file/.}", "a1"), ("x{2}", "x1")],
+    [("sample", "a"), ("{sample}_{lane}", "a_1"), ("the file", "raw_a1.fq"), ("{the file/.}", "a1"), ("x{2}", "x1")],
 )
 def test_a_name_is_a_cell_or_a_filled_text(by: str, name: str) -> None:
     spec = JobSpec(kind="command", by=by, columns=SHEET)
@@ -48,16 +48,23 @@ def test_a_job_with_own_files_and_no_by_has_the_directories_of_0_7() -> None:
         ([("a", "1", "x"), ("a", "1", "y")], "{sample}_{3}"),
         ([LANES[0], LANES[0]], ""),
         ([("a", "b_c", ""), ("a_b", "c", ""), ("a", "d", "")], ""),
-        ([("a", "", ""), ("a/b", "", "")], ""),
+        ([("a", "", ""), ("a/b", "", "")], "{sample}"),
+        ([("a_b", "", ""), ("a/b", "", "")], ""),
         ([("a" * 256, "", "")], ""),
-        ([("..", "", "")], ""),
+        ([("", "", "")], ""),
     ],
 )
 def test_the_default_name_has_the_columns_that_tell_rows_apart(rows: list[Row], by: str) -> None:
     assert default_by(SHEET, rows) == by
 
 
-def test_default_names_are_distinct_directories() -> None:
+def test_a_column_without_a_heading_names_rows_only_if_the_others_cannot() -> None:
+    columns = Columns(count=2, names=("", "sample"))
+    assert default_by(columns, [("0", "a"), ("1", "b")]) == "{sample}"
+    assert default_by(columns, [("0", "a"), ("1", "a")]) == "{sample}_{1}"
+
+
+def test_default_names_are_distinct_visible_directories() -> None:
     chance = random.Random(SEED)
     for _ in range(500):
         rows = [
@@ -65,10 +72,9 @@ def test_default_names_are_distinct_directories() -> None:
             for _ in range(chance.randrange(1, 6))
         ]
         if by := default_by(SHEET, rows):
-            names = [f"{name}/" for name in map(namer(by, SHEET), rows)]
-            assert sum(one.startswith(other) for one in names for other in names) == len(rows)
-            assert not any({"", ".", ".."} & {*name[:-1].split("/")} for name in names)
-            assert [f"{name}/" for name in groups_of(by, SHEET, rows).members] == names
+            names = list(map(namer(by, SHEET), rows))
+            assert all(re.fullmatch("[^./][^/]*", name) for name in names)
+            assert list(groups_of(by, SHEET, rows).members) == names
 
 
 def test_a_group_knows_the_columns_in_which_its_rows_differ() -> None:
@@ -86,15 +92,11 @@ def test_a_group_knows_the_columns_in_which_its_rows_differ() -> None:
         ("{sample}_{lame}", "a", "no column has the name 'lame'"),
         ("{#}", "a", "no part of an item"),
         ("{4}", "a", "only 3 columns"),
-        ("sample", "a .", "row 2 has no value"),
-        ("sample", "a /a", "two items have the name 'a'"),
-        ("sample", "a/b/c a", "'a/b/c' would lie among those of 'a'"),
+        ("sample", "a,", "row 2 has no value"),
+        ("sample", "_a,.a", "two items have the name '_a'"),
+        ("sample", "a/b,a_b", "two items have the name 'a_b'"),
     ],
 )
 def test_unusable_names_are_refused(by: str, cells: str, message: str) -> None:
     with pytest.raises(ValueError, match=message):
-        groups_of(by, SHEET, [(cell, "", "") for cell in cells.split()])
-
-
-def test_no_name_is_the_directory_of_depalma() -> None:
-    assert names_problem([".depalma/start"])
+        groups_of(by, SHEET, [(cell, "", "") for cell in cells.split(",")])

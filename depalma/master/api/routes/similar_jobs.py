@@ -207,6 +207,8 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
     has_other_items = changes.keys() & {"arguments", "each_file", "hosts"} or not (spec.arguments or spec.each_file)
     if has_other_items and "by" not in changes:  # The earlier one need not tell these apart.
         spec = replace(spec, by="")
+    elif changes.get("by") and spec.columns:
+        spec = replace(spec, columns=replace(spec.columns, has_default_by=False))
     if "inputs" in changes and spec.script is True and not changes.get("script"):
         raise Problem("bad_field", f"the script of job {job.id} is among its inputs; to replace these, name it again")
     if wanted.script_text is not None:

@@ -227,7 +227,8 @@ def _each_file_problem(spec: JobSpec) -> LogCommandRejected | None:
 
 def _reuse_problem(spec: JobSpec) -> LogCommandRejected | None:
     is_map = spec.kind == "command" and (spec.arguments is not None or spec.open or spec.each_file is not None)
-    are_absolute = all(path.startswith(("/", "{") if is_map else "/") for path in spec.reads)
+    may_follow = spec.kind == "command" and any(one.each for one in spec.after)  # The API decides that later.
+    are_absolute = all(path.startswith(("/", "{") if is_map or may_follow else "/") for path in spec.reads)
     if not are_absolute or len(spec.reads) > MAX_GLOBS or _too_long(spec.reads):
         return bad_field("reads", list(spec.reads), f"up to {MAX_GLOBS} absolute paths; in a map of commands also {{}}")
     problem = reuse_problem(spec)
