@@ -88,7 +88,8 @@ def test_a_column_names_the_file_and_the_values_name_the_results(ctl: Ctl, tmp_p
     ctl("data", "add", "by-name", "job:last")
     ctl("data", "get", "by-name", "got")
 
-    assert files_in(tmp_path / "got") == {f"{n}_{file}/out": f"{n}\n{file[-1]}" for n in "12" for file in files}
+    expected = {f"{n}_{file.replace('/', '_')}/out": f"{n}\n{file[-1]}" for n in "12" for file in files}
+    assert files_in(tmp_path / "got") == expected
 
 
 @pytest.mark.long

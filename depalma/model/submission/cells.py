@@ -71,7 +71,7 @@ def options_problem(spec: JobSpec) -> str:
         advice = "" if field in _ALWAYS_FILLED else "; with --literal-braces, options keep their braces"
         for typed, place in places_in(text, columns).items():
             if field == "after":
-                return f"--input job:…={text}: {typed} is not replaced there, since all tasks have the same directory"
+                return f"--input job:…={text}: {typed} is replaced only in local inputs, not in a job's directory"
             if field not in _FILLED:
                 return f"{flag}: {typed} is replaced only in the command, --env, --input, --output and --reads{advice}"
             if typed in _NO_CELLS:
