@@ -10,8 +10,8 @@ import asyncio
 import hashlib
 import io
 import logging
-import time
 import zlib
+from collections import OrderedDict
 from collections.abc import AsyncIterator, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -31,9 +31,9 @@ from depalma.model.data.manifests import Bytes, is_chunked
 
 log = logging.getLogger(__name__)
 
-#: All listings together: those of two million files. Beyond it, only the answers to the last searches are kept.
+#: All listings together: those of two million files. Beyond it, the oldest are dropped.
 MAX_BYTES = 128 * 1024**2
-_ENTRY_BYTES, _SEARCHES, _FULL_FOR_S = 150, 8, 3600.0
+_ENTRY_BYTES, _SEARCHES = 150, 8
 #: Archives up to this size are listed many at a time.
 _SMALL_BYTES, _AT_ONCE = 256 * 1024, 500
 #: A file that is so much larger than its archive consists of holes, and hashing them could take years.
@@ -54,35 +54,31 @@ class FileSearch:
     """The listings that one master has made."""
 
     def __init__(self, most_bytes: int = MAX_BYTES) -> None:
-        self._listings: dict[str, bytes] = {}
-        self._most_bytes = self._free_bytes = most_bytes
-        self._begun_s = time.monotonic()
-        #: By unfinished search: its part of each listing that had no room; None for an archive that cannot be read.
+        self._listings: OrderedDict[str, bytes] = OrderedDict()
+        self._free_bytes = most_bytes
+        #: By unfinished search, its part of each listing, so that it ends even if these do not fit; None = unreadable.
         self._answers: dict[bytes, dict[str, bytes | None]] = {}
 
     async def find(self, blobs: BlobService, sizes: Mapping[str, int], sha256: str, patience_s: float) -> Findings:
         """Searches archives, which are given with their sizes, the small ones first. The next call goes on."""
-        if self._free_bytes < 0 and time.monotonic() > self._begun_s + _FULL_FOR_S:  # Many may be of jobs long gone.
-            self._listings, self._free_bytes, self._begun_s = {}, self._most_bytes, time.monotonic()
         mark = _mark(sha256)
         answers = self._answers[mark] = self._answers.pop(mark, {})
         if len(self._answers) > _SEARCHES:
             del self._answers[next(iter(self._answers))]
-        unread = sorted(sizes.keys() - self._listings.keys() - answers.keys(), key=sizes.__getitem__)
+        slices = Slices()
+        for batch in batched(sizes.keys() & self._listings.keys(), _AT_ONCE, strict=False):
+            answers |= {one: _entry_in(self._listings[one], mark) for one in batch if one in self._listings}
+            await slices.pause_if_due()
+        unread = sorted(sizes.keys() - answers.keys(), key=sizes.__getitem__)
         small = sum(sizes[digest] <= _SMALL_BYTES for digest in unread)
         with suppress(TimeoutError):
             async with asyncio.timeout(patience_s):
                 for batch in (*batched(unread[:small], _AT_ONCE, strict=False), *zip(unread[small:], strict=True)):
                     read = partial(self._read, blobs, {digest: sizes[digest] for digest in batch}, mark, answers)
-                    await blobs.tasks.run(("listing", batch), read)
-        found, slices = Findings({}, set(), set()), Slices()
-        for batch in batched(sizes, _AT_ONCE, strict=False):
-            for digest in batch:
-                if (listing := self._listings.get(digest, answers.get(digest))) is None:
-                    (found.unreadable if digest in answers else found.unread).add(digest)
-                elif entry := _entry_in(listing, mark):
-                    found.paths[digest] = entry.removeprefix(mark)
-            await slices.pause_if_due()
+                    await blobs.tasks.run(("listing", mark, batch), read)
+        paths = {one: entry.removeprefix(mark) for one, entry in answers.items() if entry and one in sizes}
+        unreadable = {one for one, entry in answers.items() if entry is None and one in sizes}
+        found = Findings(paths, sizes.keys() - answers.keys(), unreadable)
         if not found.unread:  # The next search tries again what could not be read.
             self._answers.pop(mark, None)
         return found
@@ -90,7 +86,7 @@ class FileSearch:
     async def _read(
         self, blobs: BlobService, sizes: dict[str, int], mark: bytes, answers: dict[str, bytes | None]
     ) -> None:
-        """Lists archives, and keeps the listings as far as there is room."""
+        """Lists archives, for one search and for later ones."""
         small = [digest for digest, size_bytes in sizes.items() if size_bytes <= _SMALL_BYTES and is_digest(digest)]
         listings: dict[str, bytes | None] = {
             **await asyncio.to_thread(_listings_of_small, blobs.store.directory, small)
@@ -100,11 +96,12 @@ class FileSearch:
             read = await asyncio.gather(*(_listing_of_blob(blobs, digest, sizes[digest]) for digest in some))
             listings.update(zip(some, read, strict=True))
         for digest, listing in listings.items():
-            if listing is not None and self._free_bytes >= 0:
-                self._free_bytes -= len(listing) + _ENTRY_BYTES
+            answers[digest] = listing and _entry_in(listing, mark)
+            if listing is not None and digest not in self._listings:
                 self._listings[digest] = listing
-            else:
-                answers[digest] = listing and _entry_in(listing, mark)
+                self._free_bytes -= len(listing) + _ENTRY_BYTES
+        while self._free_bytes < 0:
+            self._free_bytes += len(self._listings.popitem(last=False)[1]) + _ENTRY_BYTES
 
 
 # A listing has for each file a mark and then its path. Only a mark has a NUL, so one search in bytes finds it.

@@ -129,7 +129,7 @@ async def test_no_job_is_not_the_answer_while_files_cannot_be_read(lab: Lab, tmp
     assert (await lab.origin(b"late"))["matches"][0]["path"] == "late"
 
 
-@pytest.mark.parametrize("most_bytes", [0, 10**6])
+@pytest.mark.parametrize("most_bytes", [0, 500, 10**6])
 async def test_an_impatient_search_goes_on_however_little_room_it_has(lab: Lab, most_bytes: int) -> None:
     large = random.Random(SEED).randbytes(300_000)
     stored = [await lab.store({f"n{number}": b"%d" % number, "large": large * (number % 2)}) for number in range(4)]
