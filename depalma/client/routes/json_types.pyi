@@ -1160,6 +1160,7 @@ class OriginRunJson(TypedDict, total=False):
 class OriginStepJson(TypedDict, total=False):
     id: int
     standing: str
+    lack: str
     takes: list[int]
     waited_for: list[int]
     name: str
