@@ -10,9 +10,15 @@ from depalma.model.api.views import TaskCounts
 from depalma.model.jobs import DataVersion, GraphStep, Payload, Project
 from depalma.model.software.images import Image
 
-#: What is left of a job. One that is `removed` or `archived` has its record, but no files. Only the id is told of one
-#: that is `gone`, `unreadable` for the caller, or too `distant` to be followed.
+#: What is left of a job. Only the id is told of one that is `gone`, `unreadable` or `distant`.
 Standing = Literal["stored", "removed", "archived", "gone", "unreadable", "distant"]
+STANDINGS: dict[Standing, str] = {
+    "removed": "its files were removed",
+    "archived": "it is only in the archive, which has no code, local inputs, variables or futures",
+    "gone": "it is no longer kept",
+    "unreadable": "you may not read it",
+    "distant": "it is too far back; ask for its own origin",
+}
 
 
 class OriginRun(Struct, frozen=True):
@@ -29,6 +35,7 @@ class OriginStep(Struct, frozen=True, kw_only=True):
 
     id: int
     standing: Standing
+    lack: str = ""  #: that in words, unless it is `stored`
     takes: tuple[int, ...] = ()  #: the steps from which it has got files, checkpoints, values or tasks
     waited_for: tuple[int, ...] = ()  #: further jobs, which have given it nothing that the cluster knows of
     name: str = ""

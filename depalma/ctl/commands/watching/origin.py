@@ -19,13 +19,6 @@ if TYPE_CHECKING:
     from depalma.client.routes.json_types import DataVersionJson, OriginRunJson, OriginStepJson, ResultOriginJson
 
 _LISTED = 5
-_STANDINGS = {
-    "removed": "its files were removed",
-    "archived": "only in the archive, which has no local inputs, variables or futures",
-    "gone": "no longer kept",
-    "unreadable": "you may not read it",
-    "distant": "too far back; ask for its own origin",
-}
 
 
 @command("origin", examples=("depalmactl origin figure.png", "depalmactl origin 42", "depalmactl origin 42.7 -o json"))
@@ -79,7 +72,7 @@ def _lines(found: ResultOriginJson) -> Iterator[str]:
 def _heading(step: OriginStepJson) -> str:
     """Returns `Job 7 align (alice): task 3 (liver) of 30, ran 2027-01-10 14:02:11 for 3m20s`."""
     if not step["state"]:
-        return f"Job {step['id']}: {_STANDINGS[step['standing']]}"
+        return f"Job {step['id']}: {step['lack']}"
     total, indices, names = step["tasks"]["total"], step["indices"], step["items"]
     items = f" ({listed(names[:_LISTED])}{', …' * (len(names) > _LISTED)})" if names else ""
     if indices is None:
@@ -89,7 +82,7 @@ def _heading(step: OriginStepJson) -> str:
         tasks = tasks or f"{len(indices):,} of {total:,} tasks{items}"
     state = "" if step["state"] == "succeeded" else f"job {step['state'].replace('_', ' ')}"
     runs = [_run_text(step, run) for run in step["runs"]]
-    parts = (tasks, state, listed(filter(None, runs), limit=_LISTED), _STANDINGS.get(step["standing"]))
+    parts = (tasks, state, listed(filter(None, runs), limit=_LISTED), step["lack"])
     title = " ".join(filter(None, (f"Job {step['id']}", step["name"], step["user"] and f"({step['user']})")))
     return f"{title}: {', '.join(filter(None, parts))}"
 

@@ -27,7 +27,7 @@ from depalma.master.jobarchive.archive import ArchivePaused
 from depalma.master.jobarchive.arguments import ArgumentReader
 from depalma.master.state.jobs import Job
 from depalma.master.state.queries.views import command_of
-from depalma.model.api.origin_views import OriginRun, OriginStep, ResultOrigin
+from depalma.model.api.origin_views import STANDINGS, OriginRun, OriginStep, ResultOrigin
 from depalma.model.api.visibility import Audience
 from depalma.model.jobs import MAX_GRAPH, data_versions_of
 from depalma.model.submission.task_parameters import parameters_and_name
@@ -95,13 +95,14 @@ async def _readable_job(api: Api, text: str) -> Job:
 async def _step(api: Api, one: Ancestor, reader: ArgumentReader) -> OriginStep:
     """Returns what the caller may know of a job."""
     if (job := one.job) is None:
-        return OriginStep(id=one.id, standing=one.standing)
+        return OriginStep(id=one.id, standing=one.standing, lack=STANDINGS[one.standing])
     spec, everything = job.spec, range(job.first, job.first + job.total)
     tasks = everything if one.tasks is None else sorted(filter(job.has, one.tasks))
     names = await files_names(api, job, list(tasks[:_MAX_NAMES])) if len(tasks) < max(2, job.total) else {}
     step = OriginStep(
         id=job.id,
         standing=one.standing,
+        lack=STANDINGS.get(one.standing, ""),
         takes=tuple(sorted(one.takes - {job.id})),
         waited_for=tuple(sorted({other.job for other in spec.after} - one.takes)),
         name=spec.name,

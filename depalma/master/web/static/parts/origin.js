@@ -12,13 +12,6 @@ import { Card, Facts, jobLink, loaded, tags, taskLink, when } from "./layout.js"
 /** More would not be readable in a picture. */
 export const MAX_STEPS = 100;
 const MAX_NAMES = 10;
-const STANDINGS = {
-  removed: "Its files were removed.",
-  archived: "It is only in the archive, which has no local inputs, variables or futures.",
-  gone: "It is no longer kept.",
-  unreadable: "You may not read it.",
-  distant: "It is too far back. Open it to see the steps behind it.",
-};
 
 const code = (text) => text && html`<code>${text}</code>`;
 const jobLinks = (ids) =>
@@ -75,7 +68,7 @@ function Step({ step, steps }) {
     <li>
       <div class="row">
         <b>${jobLink(step.id, step.name)}</b>
-        <span class="muted">${[step.user && `By ${step.user}.`, STANDINGS[step.standing]].filter(Boolean).join(" ")}</span>
+        <span class="muted">${[step.user && `By ${step.user}`, step.lack].filter(Boolean).join("; ")}</span>
       </div>
       <${Facts} facts=${facts} />
     </li>
