@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import zipfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -198,6 +200,50 @@ def test_single_jobs_with_scripts_and_projects_become_steps(here: User, there: U
 
     here("origin", "end", "--output", tmp_path / "again")
     assert there.again(tmp_path / "again", "end") == here.result("end", tmp_path / "first")
+
+
+LISTING = b"(echo ${0##*/} $1 $S; ls -AR . | grep -v ^start$; cat .depalmaignore) > $TMPDIR/list; mv $TMPDIR/list .\n"
+SAME = {
+    "a script": "--input raw list.sh x",
+    "a script beside modules": "--input tools tools/main.py",
+    "a project": "--project . -- bash list.sh",
+    "a project's script": "--project . tools/main.py",
+    "a script that uses leaves out": "--project . --uses raw list.sh",
+    "packages without a project": "--with $PWD/tools/empty-1-py3-none-any.whl list.sh",
+    "a graph": "-f same.yaml",
+}
+SAME_GRAPH = b"""
+project: .
+jobs:
+  first: {csv: samples.csv, env: {S: "{sample}{lane}"}, input: "{reads}", command: . ./list.sh}
+  second: {after-each: first, by: sample, input: job:first, script: list.sh, command: [list.sh, "{}"]}
+"""
+
+
+@pytest.mark.parametrize("case", SAME)
+def test_a_written_graph_is_given_the_same_and_so_is_reused_whole(here: User, tmp_path: Path, case: str) -> None:
+    files = {"list.sh": LISTING, "same.yaml": SAME_GRAPH, ".gitignore": b"*.fq\n", ".depalmaignore": b"!*.fq\n"}
+    write_files(Path(), files | {"tools/main.py": b"import beside\nopen('list', 'w')\n", "tools/beside.py": b""})
+    with zipfile.ZipFile("tools/empty-1-py3-none-any.whl", "w") as wheel:
+        wheel.writestr("empty-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: empty\nVersion: 1\n")
+        wheel.writestr("empty-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+        wheel.writestr("empty-1.dist-info/RECORD", "")
+    here("submit", "--wait", "--reuse", "--in-scratch", *SAME[case].replace("$PWD", str(Path.cwd())).split())
+    here("origin", "last", "--output", tmp_path / "again")
+    said = here("submit", "--dry-run", "-f", "graph.yaml", at=tmp_path / "again")
+    steps = [line for line in said.splitlines() if " job " in line]
+    assert steps
+    assert all(re.search(r"(is|are) reused from job", line) for line in steps), said
+
+
+def test_a_withheld_value_that_differs_by_task_makes_no_step(here: User, tmp_path: Path) -> None:
+    here("map", "--wait", "--csv", "samples.csv", "--env", "S=secret/{sample}", "--output", "o", "echo $S > o")
+    said = here("origin", "last", "--output", tmp_path / "less", code=1)
+    assert "is no step: the value of S differs by task" in said
+    assert not re.search("secret|VALUE_OF", said + (tmp_path / "less/graph.yaml").read_text())
+    first = here.result("last", tmp_path / "first")
+    here("origin", "last", "--output", tmp_path / "again", "--env", "S")
+    assert here.again(tmp_path / "again", "last") == first
 
 
 def test_the_results_of_what_is_no_step_become_inputs(here: User, there: User, tmp_path: Path, work: Path) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import posixpath
 import re
@@ -19,7 +20,7 @@ from depalma.common.files.names import parents_of
 from depalma.common.files.tree_packing import scan
 from depalma.common.files.walker import Found
 from depalma.model.data.ignore_rules import IgnoreFile, checked_patterns
-from depalma.model.software.projects import FETCHED_LOCK, OWN_PACKAGES
+from depalma.model.software.projects import FETCHED_LOCK, FETCHED_NAMES, OWN_PACKAGES
 from depalma.model.text import saved_text
 from depalma.model.text.amounts import size_text
 
@@ -34,7 +35,7 @@ _OWN_IGNORE_FILE = ".depalmaignore"
 _JUNK = IgnoreFile((
     ".git", ".hg/", ".svn/", ".jj/", "__pycache__/", "*.pyc", "*.egg-info/", ".venv", ".tox/", ".nox/", ".pixi/",
     ".*_cache/", ".ipynb_checkpoints/", "node_modules/", ".DS_Store", ".*.swp", "*~", ".#*", "/.depalma/",
-    "/.depalma-packages/", "!_version.py",
+    "/.depalma-packages/", f"/{FETCHED_LOCK}", "!_version.py",
 ))  # fmt: skip
 #: What else is not worth a word when it is left out. Programs do miss `node_modules`, since no host installs it.
 _CACHES = IgnoreFile((
@@ -80,6 +81,7 @@ class ProjectSnapshot:
         # By directory, the ignore files that apply in it; the nearest comes first.
         self._own_rules = {"": _read(f"{root}/{_OWN_IGNORE_FILE}")}
         self._git_rules = {"": _read(f"{root}/.gitignore") + _git_rules_above(root)}
+        self._fetched = set(json.loads(had.read_bytes()) if (had := root / FETCHED_NAMES).is_file() else ())
         for found in scan(root, self._leaves_out):
             self.files.append(found)
             if len(self.files) > MAX_FILES:
@@ -107,7 +109,7 @@ class ProjectSnapshot:
         For a directory that is kept, its ignore files are read.
         """
         parent = name.rpartition("/")[0]
-        left_out = _decide(self._own_rules[parent], name, is_directory)
+        left_out = False if name in self._fetched else _decide(self._own_rules[parent], name, is_directory)
         # Within a `node_modules` that was asked for, names such as `dist` and `credentials.js` are parts of packages.
         is_installed = "/node_modules/" in f"/{name}"
         if left_out is None and is_installed and name.endswith(("/node_modules", ".js", ".cjs", ".mjs")):
@@ -173,16 +175,6 @@ class ProjectSnapshot:
         lines.append(f"List what is not source in {_OWN_IGNORE_FILE}. If tasks need it, store it once with")
         lines.append("`depalmactl data add NAME DIRECTORY`, and submit with `--data NAME=DIRECTORY`")
         return ProjectError("\n".join(lines))
-
-
-def keep_all_files(root: Path) -> None:
-    """Makes sure that no ignore rule drops a file from the snapshot of fetched code, all of which a job has had."""
-    sent = {found.name for found in ProjectSnapshot(root).files}
-    if any(found.name not in sent for found in scan(root, lambda name, _: name == OWN_PACKAGES)):
-        rules = root / _OWN_IGNORE_FILE
-        text = saved_text.decode(rules.read_bytes(), rules) if rules.is_file() else ""
-        rules.unlink(missing_ok=True)  # It may be a link to anywhere.
-        rules.write_text(f"{text}\n# The job has had all files here.\n!*\n/{OWN_PACKAGES}/\n", "utf-8")
 
 
 def chosen_files(files: list[Found], uses: Iterable[str], start: str) -> list[Found]:

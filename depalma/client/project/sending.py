@@ -31,7 +31,14 @@ from depalma.common.files.walker import Found, look_at, walk
 from depalma.errors import ArchiveError
 from depalma.model.jobs import Payload, Project
 from depalma.model.software.environments import ClusterNeeds, EnvironmentCheck, Platform
-from depalma.model.software.projects import FETCHED_FILES, FETCHED_START, OWN_PACKAGES, PRODUCTS_LIST
+from depalma.model.software.projects import (
+    FETCHED_FILES,
+    FETCHED_LOCK,
+    FETCHED_NAMES,
+    FETCHED_START,
+    OWN_PACKAGES,
+    PRODUCTS_LIST,
+)
 
 #: How long the client assumes that the hosts still reach the same package servers.
 _RECHECK_S = 300.0
@@ -125,7 +132,8 @@ class SentProject:
             if request.uses is not None:
                 files = chosen_files(files, request.uses, self.project.directory)
                 self.project = replace(self.project, is_partial=True)
-            if request.root or files:
+            # Fetched code has no such list if its job had packages, but no snapshot.
+            if files or (request.root and ((root / FETCHED_NAMES).exists() or not (root / FETCHED_LOCK).exists())):
                 with TransferBar("sending the project") as bar:
                     source = self._cluster.run(
                         upload_tree(root if request.root else entry.directory, files, "snapshot", bar)
@@ -362,7 +370,9 @@ def _fetched_packages(top: Path) -> list[Found]:
     """
     if not (top / OWN_PACKAGES).is_dir():
         return []
-    files = scan(top / OWN_PACKAGES, lambda name, _: f"{OWN_PACKAGES}/{name}" in (FETCHED_FILES, FETCHED_START))
+    files = scan(
+        top / OWN_PACKAGES, lambda name, _: f"{OWN_PACKAGES}/{name}" in (FETCHED_FILES, FETCHED_NAMES, FETCHED_START)
+    )
     return [found._replace(name=f"{OWN_PACKAGES}/{found.name}") for found in files]
 
 

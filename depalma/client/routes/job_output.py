@@ -58,9 +58,10 @@ def contents_unless_refused(job_id: int, indices: Iterable[int], of: str) -> Api
     return get_unless_refused(f"/v1/jobs/{job_id}/contents", {"tasks": ",".join(map(str, indices)), "of": of})
 
 
-def code_archive(job_id: int) -> ApiCall[bytes]:
+def code_archive(job_id: int, *, with_script: bool = True) -> ApiCall[bytes]:
     """Returns the code that a job ran, as a .tar.gz. Errors: Rejected (no_result, output_gone)."""
-    answer = yield Request("GET", f"/v1/jobs/{job_id}/code", accept=BYTES, wait_s=_CODE_DOWNLOAD_S)
+    path = f"/v1/jobs/{job_id}/code" + "?no_script=1" * (not with_script)
+    answer = yield Request("GET", path, accept=BYTES, wait_s=_CODE_DOWNLOAD_S)
     return answer.body
 
 

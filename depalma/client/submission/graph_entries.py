@@ -14,7 +14,7 @@ from depalma.model.jobs import OPTIONS
 #: The keys whose values name files, and in which variables are expanded.
 PATHS = (
     "cwd", "stdin", "stdout", "stderr", "inputs", "outputs", "checkpoint", "project", "python", "image", "csv",
-    "each_file",
+    "each_file", "script",
 )  # fmt: skip
 _VARIABLE = re.compile(r"\$(?:\$|([A-Za-z_][A-Za-z0-9_]*)|\{([^{}]*)\})")
 _IN_HOME = re.compile(r"^\$(\$*)(?:HOME|\{HOME\})(?=/|\Z)")
@@ -31,6 +31,7 @@ class _AlternativeEntry(TypedDict, total=False):
 
 class _Keywords(JobOptions, total=False):
     command: str | list[str]
+    script: str
     cwd: str
     in_scratch: bool
     no_project: bool

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import posixpath
 import re
 from collections.abc import Mapping
 from pathlib import Path
@@ -18,13 +19,13 @@ from depalma.client.submission.graph_entries import JobEntry, with_keywords, wit
 from depalma.client.submission.graph_parameters import values_of, with_values
 from depalma.client.submission.job_inputs import split_inputs
 from depalma.client.submission.specs import project_options
-from depalma.common.files import yaml_files
+from depalma.common.files import whole_files, yaml_files
 from depalma.errors import ConfigError, DepalmaError
-from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS, GraphStep
+from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS, GraphStep, Payload, Script
 from depalma.model.text.id_lists import parse_ids
 
 #: What a step runs, which tasks it has and what it waits for cannot be the same for all steps.
-_NO_DEFAULTS = ("command", "array", "arguments", "csv", "by", "each_file", "after", "after_each")
+_NO_DEFAULTS = ("command", "script", "array", "arguments", "csv", "by", "each_file", "after", "after_each")
 #: The default that each of these keys takes away.
 _EXCLUDED = {"in_scratch": "cwd", "cwd": "in_scratch", "arguments": "array", "csv": "array", "each_file": "array"}
 _OF_THE_TOP = ("jobs", "parameters")
@@ -137,8 +138,9 @@ def _step(name: str, entry: Mapping[str, Any], parameters: Mapping[str, str], na
         if (given := options.pop(option, None)) is not None:
             options[option] = _with_id_lists(option, given, names)
     dependencies, options = split_dependencies(name, options)
-    job = map_jobs.command_job(command, options, is_line=is_line)
-    spec = replace(job.spec, graph=GraphStep(step=name, parameters=used))
+    script = _script(options.pop("script"), command[0], is_line=is_line) if "script" in options else None
+    job = map_jobs.command_job([script.name, *command[1:]] if script else command, options, is_line=is_line)
+    spec = replace(job.spec, script=script or False, graph=GraphStep(step=name, parameters=used))
     try:  # The dependencies were checked when they were read, and may still have names in place of ids.
         msgspec.convert(msgspec.to_builtins(spec) | {"after": ()}, type=type(spec))
     except msgspec.ValidationError as error:
@@ -152,6 +154,18 @@ def _step(name: str, entry: Mapping[str, Any], parameters: Mapping[str, str], na
     if submit_directory.runs_here(typed, needs_scratch=bool(in_scratch or job.inputs)):
         spec = replace(spec, submit_directory=submit_directory.current())
     return replace(job, spec=spec), dependencies
+
+
+def _script(file: str, word: str, *, is_line: bool) -> Script:
+    """Returns the script that has the text of a file, and that a command calls by this word. Errors: ValueError."""
+    if is_line:
+        raise ValueError("script: the command has to be a list of words, which begins with the script's name")
+    try:
+        text = whole_files.read(file, whole_files.STDIN_BYTES)
+    except OSError as error:
+        raise ValueError(f"script: {file}: {error.strerror}") from error
+    beside, name = posixpath.split(posixpath.normpath(word))
+    return Script(name=name, text=Payload(inline=text, size_bytes=len(text)), beside=beside or ".")
 
 
 def _with_id_lists(key: str, given: object, names: Mapping[str, object]) -> list[object]:

@@ -22,6 +22,7 @@ from depalma.client.submission.sources import SentTogether, futures_in, source_g
 from depalma.client.submission.specs import PreparedJob
 from depalma.client.transfers.attachments import Confirmed, attached_of, packed_arguments, upload_attachments
 from depalma.model import JobSpec, Payload
+from depalma.model.jobs import script_of
 from depalma.model.protocols.results import SESSION_HEADER, ResultsRequest
 from depalma.model.submission.reuse import ReuseForecast
 
@@ -165,6 +166,8 @@ def _with_payloads(prepared: PreparedJob, together: SentTogether | None) -> ApiC
         payloads["attachments"] = attached_of(prepared.function)
     if prepared.stdin:
         payloads["stdin"] = yield from store(prepared.stdin)
+    if (script := script_of(prepared.spec)) and script.text.inline:
+        payloads["script"] = msgspec.structs.replace(script, text=(yield from store(script.text.inline)))
     if prepared.inputs:
         from depalma.client.transfers.task_archives import upload_inputs  # loads tarfile
 

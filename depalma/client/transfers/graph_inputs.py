@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import posixpath
 import shutil
@@ -10,12 +11,14 @@ from itertools import count
 from pathlib import Path
 
 from depalma.client.api_call import ApiCall
+from depalma.client.routes import job_output
 from depalma.client.routes import jobs as job_routes
-from depalma.client.transfers import result_files
+from depalma.client.transfers import job_code, result_files
 from depalma.client.transfers.trees import download_tree
 from depalma.common.files import merging, walker
-from depalma.model.jobs import Dependency, Payload
-from depalma.model.software.projects import FETCHED_LOCK
+from depalma.common.files.tree_packing import scan
+from depalma.model.jobs import Dependency, Payload, Project
+from depalma.model.software.projects import FETCHED_LOCK, FETCHED_NAMES, FETCHED_START, OWN_PACKAGES
 from depalma.model.task_states import CUT_SHORT_STATES
 
 GRAPH_FILE, SETTINGS_FILE, _NEXT = "graph.yaml", "pyproject.toml", ".depalma-next"
@@ -76,6 +79,21 @@ class GraphInputs:
             yield from ()
 
         return self.add_one(data, name, write)
+
+    def code(self, job: int, project: Project, name: str) -> ApiCall[str]:
+        """Fetches a job's snapshot and lock, and returns their directory. Sending that gives the same snapshot."""
+
+        def fetch(path: Path) -> ApiCall[None]:
+            path.mkdir()
+            job_code.unpack((yield from job_output.code_archive(job, with_script=False)), path)
+            if project.source:
+                names = [found.name for found in scan(path, lambda name, _: name in (OWN_PACKAGES, FETCHED_LOCK))]
+                (own := path.parent / OWN_PACKAGES).mkdir()
+                (path.parent / FETCHED_NAMES).write_text(json.dumps(names))
+                (path.parent / FETCHED_START).write_text(project.directory, "utf-8")
+                merging.merge(own, path / OWN_PACKAGES)  # This follows no link of the snapshot.
+
+        return self.add_one((project.source, project.environment, project.directory), name, fetch)
 
     def results(self, taken: Dependency, name: str, *, everything: bool) -> ApiCall[str]:
         """Fetches the files that a dependency brings, and returns their directory. Errors: also NoStep."""

@@ -24,6 +24,8 @@ FETCHED_LOCK = "pylock.depalma.toml"
 FETCHED_FILES = f"{OWN_PACKAGES}/files"
 #: In fetched code, the directory in which tasks start if the code is submitted from outside.
 FETCHED_START = f"{OWN_PACKAGES}/start"
+#: In the code of a written graph, a JSON list of the names that its job has had. No ignore rule drops these.
+FETCHED_NAMES = f"{OWN_PACKAGES}/names.json"
 
 #: A compiler may read such files from anywhere in the project or the repository, as with `-I../include`.
 COMPILED_SUFFIXES = (

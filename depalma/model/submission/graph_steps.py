@@ -7,7 +7,7 @@ step. So a new option cannot make a written graph give other results unnoticed.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from msgspec import Struct
@@ -18,10 +18,11 @@ from depalma.model.jobs import OPTIONS, DataVersion, JobSpec, Project, script_of
 from depalma.model.options import Option
 from depalma.model.software.images import IMAGE_PYTHON
 from depalma.model.submission.arrays import indices_of
-from depalma.model.submission.cells import fills_options, is_map, places_in_options
+from depalma.model.submission.cells import is_map, places_in_options
+from depalma.model.submission.item_names import has_names
 from depalma.model.submission.map_template import REPLACEMENT
 from depalma.model.submission.reuse import ALL_FILES
-from depalma.model.submission.typed_commands import ONE_VALUE, is_strict, typed_words
+from depalma.model.submission.typed_commands import is_strict, typed_words
 from depalma.model.text.id_lists import ids_text
 
 #: These fields say for whom, when and on which hosts a job has run, or concern only functions. A step leaves them out.
@@ -69,7 +70,7 @@ def portable(spec: JobSpec) -> JobSpec:
         **logs,
         project=spec.project and replace(spec.project, origins={}),
         image=spec.image and spec.image.summary(),
-        script=replace(script, path="", beside=".") if (script := script_of(spec)) else False,
+        script=replace(script, path="") if (script := script_of(spec)) else False,
         data=tuple(replace(one, made_by=None) for one in spec.data),
         each_file=own and replace(own, local_paths=(), packed_from="", data=source),
         after=tuple(replace(one, job_name="") for one in spec.after),
@@ -94,6 +95,8 @@ def obstacles_of(spec: JobSpec, *, has_code_log: bool) -> Iterator[str]:
         yield f"its image {image.reference} was uploaded, and comes from no public registry"
     if spec.script is True or (script and (script.packages or spec.line)) or (spec.shell and not spec.line):
         yield "a graph cannot start its script or shell function in the same way"
+    if _has_kept_braces(spec):
+        yield "a step would replace braces that the job has kept"
     known = LEFT_OUT | _WRITTEN
     for option in OPTIONS.values():
         if option.field not in known and option.compared != "never" and option.is_used_by(spec):
@@ -104,16 +107,27 @@ def doubts_of(spec: JobSpec) -> Iterator[str]:
     """Yields why the step of a job may give other results than the job."""
     if spec.image and spec.image.packages:
         yield f"the versions of {', '.join(spec.image.packages)} on top of its image are not locked"
-    if is_map(spec) and fills_options(_as_step(spec)) and not fills_options(spec):  # as in the jobs of 0.7
-        yield "a step replaces the braces in its variables and outputs, and the job did not"
     if spec.shell == "/bin/sh":
         yield "its line ran in /bin/sh, and a step's runs in Bash"
 
 
-def _as_step(spec: JobSpec) -> JobSpec:
-    """Returns a map with the braces of its options as the masters would now read them."""
-    spec = replace(spec, columns=ONE_VALUE) if _keeps_braces(spec) else spec
-    return replace(spec, option_places=places_in_options(replace(spec, each_file=None, reads=())))
+def _has_kept_braces(spec: JobSpec) -> bool:
+    """Returns whether a map has replacement strings that were none for it, as in the jobs of 0.7."""
+    words = typed_words(spec) if spec.columns is None and spec.arguments is not None else ()
+    in_options = is_map(spec) and not spec.option_places and places_in_options(replace(spec, each_file=None, reads=()))
+    return bool(in_options) or any(found[0] != "{}" for word in words for found in REPLACEMENT.finditer(word))
+
+
+def pairs_by_position(spec: JobSpec, specs: Mapping[int, JobSpec]) -> bool:
+    """Returns whether a job has found partners by position, as in 0.7, which a step would find by name."""
+    followed = (specs[one.job] for one in spec.after if one.each and not one.by_name and one.job in specs)
+    return has_names(spec) and any(map(has_names, followed))
+
+
+def places_in_variable(spec: JobSpec, name: str) -> tuple[str, ...]:
+    """Returns the replacement strings that the tasks of a job get filled in one of its variables."""
+    alone = JobSpec(kind="command", env={name: spec.env[name]}, columns=spec.columns)
+    return places_in_options(alone) if spec.option_places else ()
 
 
 def options_of(spec: JobSpec) -> dict[str, Any]:
@@ -124,7 +138,7 @@ def options_of(spec: JobSpec) -> dict[str, Any]:
         indices = indices_of(spec)[::hosts]
         is_span = isinstance(indices, range) or len(indices) == 1
         step["array"] = f"{indices[0]}-{indices[-1]}" if is_span else ids_text(indices).replace(" ", ",")
-    if _keeps_braces(spec):
+    if spec.columns and spec.columns.literal_braces:
         step["literal-braces"] = True
     if spec.gang != spec.hosts:
         step["gang"] = "all" if spec.gang < 0 else spec.gang
@@ -153,13 +167,6 @@ def options_of(spec: JobSpec) -> dict[str, Any]:
     if spec.warn_before_s:
         step["signal"] += f"@{spec.warn_before_s:.0f}"
     return step
-
-
-def _keeps_braces(spec: JobSpec) -> bool:
-    """Returns whether a step needs `literal-braces`. A job with arguments and without columns replaces only `{}`."""
-    if spec.columns is not None or spec.arguments is None:
-        return bool(spec.columns and spec.columns.literal_braces)
-    return any(found[0] != "{}" for word in typed_words(spec) for found in REPLACEMENT.finditer(word))
 
 
 def _line(spec: JobSpec) -> str:

@@ -15,10 +15,17 @@ from depalma.client.submission.job_fields import fields_of
 from depalma.common.files import yaml_files
 from depalma.model.data.hub import HubPin
 from depalma.model.data.job_paths import SlurmScript, SubmitDirectory
-from depalma.model.jobs import OPTIONS, DataVersion, JobSpec, Project
+from depalma.model.jobs import OPTIONS, Columns, DataVersion, Dependency, EachFile, JobSpec, Payload, Project
 from depalma.model.software.images import Image
-from depalma.model.submission import graph_steps
-from depalma.model.submission.graph_steps import LEFT_OUT, PLAIN, TRANSLATED, obstacles_of, options_of, portable
+from depalma.model.submission.graph_steps import (
+    LEFT_OUT,
+    PLAIN,
+    TRANSLATED,
+    obstacles_of,
+    options_of,
+    pairs_by_position,
+    portable,
+)
 from tests.support.seeds import SEED
 from tests.unit.api.test_option_paths import sample_of
 
@@ -123,10 +130,27 @@ def test_what_lies_outside_of_the_store_keeps_a_job_from_being_a_step(fields):
     assert list(obstacles_of(replace(JOB, **fields), has_code_log=False))
 
 
-def test_braces_that_an_old_job_kept_are_not_replaced_unnoticed():
-    old = replace(JOB, open=True, env={"FORMAT": "{}"})
-    assert list(graph_steps.doubts_of(old))
-    assert not list(graph_steps.doubts_of(replace(old, option_places=("{}",))))
+@pytest.mark.parametrize(
+    ("kept", "filled"),
+    [
+        ({"outputs": ("{}",)}, {"option_places": ("{}",)}),
+        ({"argv": ("echo", "{1}")}, {"columns": Columns()}),
+        ({"argv": ("echo", "{1}")}, {"columns": Columns(literal_braces=True)}),
+    ],
+    ids=str,
+)
+def test_an_old_job_that_kept_its_braces_is_no_step(kept, filled):
+    old = replace(JOB, arguments=Payload(), **kept)
+    assert list(obstacles_of(old, has_code_log=False))
+    assert not list(obstacles_of(replace(old, **filled), has_code_log=False))
+
+
+def test_an_old_follower_is_no_step():
+    files = replace(JOB, each_file=EachFile())
+    old = replace(files, after=(Dependency(1, each=True, gives_tasks=True),))
+    assert pairs_by_position(old, {1: files})
+    assert not pairs_by_position(old, {1: replace(JOB, count=3)})
+    assert not pairs_by_position(replace(old, after=(Dependency(1, each=True, by_name=True),)), {1: files})
 
 
 PIECES = (

@@ -11,6 +11,7 @@ from operator import methodcaller
 from typing import Any
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from depalma.common.blob_files.errors import BadBlob, UnknownBlob
 from depalma.common.files.code_archive import CodeArchive
@@ -19,6 +20,7 @@ from depalma.errors import ArchiveError
 from depalma.master.api.context import Api
 from depalma.master.api.permissions import refusal
 from depalma.master.api.problems import Problem
+from depalma.master.api.request_parsing import query_flag
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.routes.archived_jobs import or_archived
 from depalma.master.api.routes.jobs import find_job
@@ -35,11 +37,12 @@ _KEPT_BLOCKS = 4
 
 
 async def code(api: Api, request: web.Request) -> web.StreamResponse:
-    """Sends a job's project snapshot, script and lock file as a .tar.gz."""
+    """Sends a job's project snapshot, script and lock file as a .tar.gz. With `no_script=1`, no script is added."""
     job = find_job(api, request.match_info["job"])
     _check_has_code(api, job)
     store, is_owner = _BlockingStore(api.services.blobs), api.caller.owns(job)
-    open_archive = partial(CodeArchive, job.id, job.spec, store, with_script=is_owner, made_at=job.submitted_at)
+    spec = replace(job.spec, script=False) if query_flag(request, "no_script") else job.spec
+    open_archive = partial(CodeArchive, job.id, spec, store, with_script=is_owner, made_at=job.submitted_at)
     # The packing blocks on reads that run in the default executor. In a thread of that executor it could deadlock.
     thread = ThreadPoolExecutor(1, thread_name_prefix="code")
     try:
@@ -137,5 +140,5 @@ class _BlockingStore:
 
 ROUTES = (
     Route("GET", "/v1/jobs/{job}/code", Permission.OUTPUT, or_archived(code, _gone), Mode.READ,
-          "Fetch the snapshot, script and lock of a job", query=READ_QUERY),
+          "Fetch the snapshot, script and lock of a job", query=READ_QUERY | {"no_script"}),
 )  # fmt: skip

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection
 from typing import Any
 
@@ -16,17 +17,11 @@ from depalma.master.api.permissions import may_copy
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.views.origin import results_in
 from depalma.master.state.task_states import SUCCEEDED
+from depalma.model.api.origin_views import STANDINGS
 from depalma.model.data.data_sets import is_among
 from depalma.model.jobs import jobs_read_by
-from depalma.model.submission.graph_steps import StoredStep, doubts_of, obstacles_of, portable
+from depalma.model.submission.graph_steps import StoredStep, doubts_of, obstacles_of, places_in_variable, portable
 
-_STANDINGS = {
-    "removed": "its files were removed",
-    "archived": "its code and inputs are no longer stored",
-    "gone": "it is no longer stored",
-    "unreadable": "you may not read it",
-    "distant": "it is too far back for one graph",
-}
 #: What only a job's user sees. The readers of a graph get it too, since they are meant to have the whole.
 _OF_OWNER: dict[str, Any] = dict.fromkeys(("inputs", "stdin", "arguments", "each_file")) | {"script": False, "env": {}}
 
@@ -39,6 +34,7 @@ async def steps(api: Api, request: web.Request) -> web.StreamResponse:
     """Lists these jobs and those whose results they took, in an order in which they can run.
 
     `env` names variables, with commas between them. Only their values are sent, and only to a job's own user.
+    A value that consists of replacement strings is no secret, and is always sent.
     """
     needed = set(await results_in(api, request.query.get("jobs", "")))
     variables, found, slices = request.query.get("env", "").split(","), [], Slices()
@@ -54,7 +50,7 @@ def _step(api: Api, one: Ancestor, variables: Collection[str]) -> StoredStep:
     job = one.job
     name = (job.spec.graph.step if job.spec.graph else job.spec.name) if job else ""
     if job is None or one.standing != "stored":
-        return StoredStep(job=one.id, name=name, obstacles=(_STANDINGS[one.standing],))
+        return StoredStep(job=one.id, name=name, obstacles=(STANDINGS[one.standing],))
     spec, doubts = portable(job.spec), list(doubts_of(job.spec))
     obstacles = list(obstacles_of(job.spec, has_code_log=bool(api.state.tree_digest(job.code_index))))
     if spec.kind == "command" and not job.reruns().in_a_copy:
@@ -67,12 +63,21 @@ def _step(api: Api, one: Ancestor, variables: Collection[str]) -> StoredStep:
         spec = replace(spec, **_OF_OWNER)
     if job.tally[SUCCEEDED] < job.total or not job.total:
         doubts.append(f"only {job.tally[SUCCEEDED]:,} of its {job.total:,} tasks have succeeded")
-    given = {name: value for name, value in spec.env.items() if name in variables and may_copy(api.caller, job)}
+    given, withheld = {}, []
+    for variable, value in spec.env.items():
+        places = places_in_variable(job.spec, variable)
+        has_only_cells = places and not re.sub("|".join(map(re.escape, places)), "", value)
+        if has_only_cells or (variable in variables and may_copy(api.caller, job)):
+            given[variable] = value
+        elif places:  # Whatever the submitter set instead, all tasks might get the same.
+            obstacles.append(f"the value of {variable} differs by task; its user can add it with --env {variable}")
+        else:
+            withheld.append(variable)
     return StoredStep(
         job=job.id,
         name=name,
         spec=msgspec.to_builtins(replace(spec, env=given)),
-        withheld=tuple(name for name in spec.env if name not in given),
+        withheld=tuple(withheld),
         obstacles=tuple(obstacles),
         doubts=tuple(doubts),
     )
