@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Unpack
 
-import msgspec
+from msgspec.structs import replace
 
 from depalma.client import functions
 from depalma.client.core import ClientCore, CoreOwner, core_of
@@ -16,8 +16,9 @@ from depalma.client.results.job_results import JobResults
 from depalma.client.submission import map_jobs, specs, submitting
 from depalma.client.submission.graph_dependencies import GraphError, Named, Step, resolved, split_dependencies
 from depalma.client.submission.specs import JobOptions, PreparedJob
+from depalma.model.data.path_claims import script_place
 from depalma.model.data.submit_directory import needs_other_directory
-from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS
+from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS, script_of
 from depalma.model.submission.reuse import ReuseForecast
 
 
@@ -119,10 +120,16 @@ def with_projects(core: ClientCore, jobs: Mapping[str, PreparedJob]) -> dict[str
 
 
 def placed(job: PreparedJob) -> PreparedJob:
-    """Keeps a step such as `./program` out of the caller's directory if it has got a project or the files of a job."""
-    if job.spec.cwd or job.spec.submit_directory is None or not needs_other_directory(job.spec):
-        return job
-    return msgspec.structs.replace(job, spec=msgspec.structs.replace(job.spec, submit_directory=None))
+    """Returns a step that has got its project, with the place of its script in that.
+
+    A step such as `./program` stays out of the caller's directory if it has a project or the files of a job.
+    """
+    spec = job.spec
+    if script := script_of(spec):
+        spec = replace(spec, script=replace(script, place=script_place(spec, f"{script.beside}/{script.name}")))
+    if spec.submit_directory and not spec.cwd and needs_other_directory(spec):
+        spec = replace(spec, submit_directory=None)
+    return replace(job, spec=spec)
 
 
 def expect_notices(core: ClientCore, jobs: Iterable[PreparedJob], ids: Iterable[int]) -> None:
