@@ -16,28 +16,24 @@ import msgspec
 
 from depalma import items
 from depalma.client.api_call import ApiCall
-from depalma.client.project.project_snapshot import keep_all_files
 from depalma.client.routes import job_output
 from depalma.client.submission.graph_text import VALUE_OF, comment, step_text
 from depalma.client.submission.item_sources import Texts, sheet_of, texts_of
 from depalma.client.submission.tables import BadItems
-from depalma.client.transfers import blobs, job_code, result_files
+from depalma.client.transfers import blobs, result_files
 from depalma.client.transfers.graph_inputs import GRAPH_FILE, SETTINGS_FILE, GraphInputs, NoStep
 from depalma.client.transfers.task_archives import fetch_archive
 from depalma.client.transfers.trees import download_tree
 from depalma.common.files import merging
 from depalma.errors import Rejected
 from depalma.model.data.each_file import MAX_FILES, giver_of
-from depalma.model.data.path_claims import below, start_of
+from depalma.model.data.path_claims import below, script_place, start_of
 from depalma.model.jobs import Dependency, JobSpec, Payload, Script, script_of
-from depalma.model.software.projects import FETCHED_START
 from depalma.model.submission.best_tasks import best_text
-from depalma.model.submission.graph_steps import StoredStep, options_of
+from depalma.model.submission.graph_steps import StoredStep, options_of, pairs_by_position
 from depalma.model.submission.item_names import default_by
 from depalma.model.submission.map_rows import NamedRow, Row, row_in
-from depalma.model.submission.scripts import interpreter_of, with_python
 from depalma.model.submission.typed_commands import ONE_VALUE, typed_words
-from depalma.model.text import saved_text
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import ResultOriginJson
@@ -126,9 +122,15 @@ class _Writer:
         """Fetches the files of a job, and returns the keys of its step. Errors: NoStep, Rejected."""
         options = options_of(spec)
         step: dict[str, Any] = {"command": options.pop("command"), "input": [], "after": [], "after-each": []}
-        code = yield from self._code(spec)
-        if script := script_of(spec):
-            yield from self._add_script(spec, script, code, step)
+        if pairs_by_position(spec, self._specs):
+            raise NoStep("its tasks have found their partners by position, and those of a step do so by name")
+        code, script = "", script_of(spec)
+        if spec.project and (spec.project.source or spec.project.environment):
+            name = "code" if len(self._snapshots) == 1 else f"code-{self._inputs.step}"
+            code = yield from self._inputs.code(self._job, spec.project, name)
+        if script:
+            step["command"][0] = _word_for(spec, script)
+            step["script"] = yield from self._inputs.file(script.name, (yield from _read(script.text)))
         step = {"command": step["command"], **(yield from self._items(spec, step["input"]))} | step
         pinned: list[tuple[str, str]] = []  # What has become an input: its path in a task, and its path here.
         for one in spec.after:
@@ -152,7 +154,8 @@ class _Writer:
         step["input"] += (_input(here, name) for name, here in pinned)
         if spec.stdin:
             step["stdin"] = yield from self._inputs.file(f"{self._inputs.step}.stdin", (yield from _read(spec.stdin)))
-        if not (code or step["input"] or spec.cwd) and re.match(r"\s*[^\s/]+/", typed_words(spec)[0]):
+        may_run_here = not ((spec.project and spec.project.source) or step["input"] or spec.cwd)
+        if may_run_here and (script or re.match(r"\s*[^\s/]+/", typed_words(spec)[0])):
             step["in-scratch"] = True  # A program that lies here would make it run here.
         step |= {"project": code or [], "env": spec.env or []}
         return {key: value for key, value in step.items() if value != []} | options
@@ -189,39 +192,6 @@ class _Writer:
         sheet = _sheet(columns.names, rows, texts_of(typed_words(spec), {"by": by, "inputs": inputs}))
         return {"csv": (yield from self._inputs.file(f"{self._inputs.step}.csv", sheet))} | keys
 
-    def _code(self, spec: JobSpec) -> ApiCall[str]:
-        """Fetches the snapshot and the lock of a job, and returns their directory; empty if it has neither."""
-        project, job = spec.project, self._job
-        if project is None or not (project.source or project.environment):
-            return ""
-        name = "code" if len(self._snapshots) == 1 else f"code-{self._inputs.step}"
-
-        def fetch(path: Path) -> ApiCall[None]:
-            yield from job_code.fetch_code(job, path)
-            if project.directory:
-                (start := path.parent / FETCHED_START).parent.mkdir()
-                start.write_text(project.directory, "utf-8")
-                merging.merge(start.parent, path / start.parent.name)  # This follows no link of the snapshot.
-            keep_all_files(path)
-
-        key = project.source, project.environment, project.directory, spec.script
-        return (yield from self._inputs.add_one(key, name, fetch))
-
-    def _add_script(self, spec: JobSpec, script: Script, code: str, step: dict[str, Any]) -> ApiCall[None]:
-        """Writes a job's script, and makes the step's command start it, since a graph has no scripts of its own."""
-        text = saved_text.decode((yield from _read(script.text)), script.name, keep_bytes=True)
-        program, data = interpreter_of(script.name, text) or ["bash"], text.encode(errors="surrogateescape")
-        if software := spec.image or spec.project:
-            program = with_python(program, software.interpreter or "python3")
-        path = script.name
-        if code and script.place and (self.top / code / script.place).resolve().is_file():
-            path = posixpath.relpath(f"/{script.place}", f"/{start_of(spec)}")
-            if (self.top / code / script.place).read_bytes() != data:
-                raise NoStep("its script differs from the file in its snapshot")
-        else:
-            step["input"].append(_input((yield from self._inputs.file(script.name, data)), path))
-        step["command"] = [*program, path, *spec.argv[1:]]
-
     def _results(self, spec: JobSpec, taken: Dependency) -> ApiCall[dict[str, str]]:
         """Fetches what a job took from one that is no step. Returns the paths here, by those in a task."""
         source, name = self._specs.get(taken.job), self._names[taken.job]
@@ -245,6 +215,16 @@ def _names_of(steps: Sequence[StoredStep]) -> dict[int, str]:
             name += f"-{step.job}"
         taken.add(names.setdefault(step.job, name))
     return names
+
+
+def _word_for(spec: JobSpec, script: Script) -> str:
+    """Returns the path by which a step calls a job's script, so that it has the same place. Errors: NoStep."""
+    inside = posixpath.relpath(f"/{script.place}", f"/{start_of(spec)}")
+    outside = "../" * (start_of(spec).count("/") + 2) + script.name
+    for word in (posixpath.normpath(f"{script.beside}/{script.name}"), inside, outside):
+        if (posixpath.basename(word), script_place(spec, word)) == (script.name, script.place):
+            return word
+    raise NoStep("its script was a link to a file of another name")
 
 
 def _add_dependency(one: Dependency, name: str, step: dict[str, Any], options: dict[str, Any]) -> None:
