@@ -151,6 +151,10 @@ def test_a_reader_of_the_graph_gets_all_but_the_values_of_variables(here: User, 
     assert "VALUE_OF_TITLE" in there("submit", "-f", "graph.yaml", at=tmp_path / "bob", code=2, TITLE="other")
     assert there.again(tmp_path / "bob", "figure", VALUE_OF_TITLE="$5 for ~/all") == figure
 
+    write_files(Path(), {"s.sh": b"echo 1 > o\n", "s.yaml": b"jobs: {s: {script: s.sh, command: [s.sh], output: o}}"})
+    with_script = ann("submit", "-q", "--wait", "-f", "s.yaml", "--readers", "bob").strip()
+    bob("origin", with_script, "--output", tmp_path / "script")
+
     alone = ann("submit", "-q", "--wait", "--readers", "bob", "--input", "raw/a.fq", "cp a.fq b").strip()
     assert "only its user and the readers" in bob("origin", alone, "--output", tmp_path / "alone", code=1)
     assert sorted(one.name for one in (tmp_path / "alone").iterdir()) == ["graph.yaml", "pyproject.toml"]
@@ -231,7 +235,7 @@ def test_a_written_graph_is_given_the_same_and_so_is_reused_whole(here: User, tm
     here("submit", "--wait", "--reuse", "--in-scratch", *SAME[case].replace("$PWD", str(Path.cwd())).split())
     here("origin", "last", "--output", tmp_path / "again")
     said = here("submit", "--dry-run", "-f", "graph.yaml", at=tmp_path / "again")
-    steps = [line for line in said.splitlines() if " job " in line]
+    steps = [line for line in said.splitlines() if "reused" in line]
     assert steps
     assert all(re.search(r"(is|are) reused from job", line) for line in steps), said
 

@@ -16,10 +16,10 @@ from depalma.client.results.job_results import JobResults
 from depalma.client.submission import map_jobs, specs, submitting
 from depalma.client.submission.graph_dependencies import GraphError, Named, Step, resolved, split_dependencies
 from depalma.client.submission.specs import JobOptions, PreparedJob
-from depalma.model.data.path_claims import script_place
 from depalma.model.data.submit_directory import needs_other_directory
 from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS, script_of
 from depalma.model.submission.reuse import ReuseForecast
+from depalma.model.submission.scripts import script_place
 
 
 class JobGraph:

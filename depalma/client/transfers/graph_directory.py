@@ -27,12 +27,13 @@ from depalma.client.transfers.trees import download_tree
 from depalma.common.files import merging
 from depalma.errors import Rejected
 from depalma.model.data.each_file import MAX_FILES, giver_of
-from depalma.model.data.path_claims import below, script_place, start_of
+from depalma.model.data.path_claims import below, start_of
 from depalma.model.jobs import Dependency, JobSpec, Payload, Script, script_of
 from depalma.model.submission.best_tasks import best_text
 from depalma.model.submission.graph_steps import StoredStep, options_of, pairs_by_position
 from depalma.model.submission.item_names import default_by
 from depalma.model.submission.map_rows import NamedRow, Row, row_in
+from depalma.model.submission.scripts import script_place
 from depalma.model.submission.typed_commands import ONE_VALUE, typed_words
 
 if TYPE_CHECKING:

@@ -27,12 +27,6 @@ def start_of(spec: JobSpec) -> str:
     return posixpath.normpath(spec.project.directory) if spec.project else "."
 
 
-def script_place(spec: JobSpec, word: str) -> str:
-    """Returns where in its snapshot a step has the script that it calls by this path; empty if that lies outside."""
-    place = posixpath.normpath(posixpath.join(start_of(spec), word))
-    return place if spec.project and spec.project.source and not place.startswith(("../", "/")) else ""
-
-
 def replaced_paths(spec: JobSpec) -> tuple[str, ...]:
     """Returns the outputs that replace the project's directories of their names: those without wildcards.
 

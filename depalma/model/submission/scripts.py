@@ -7,6 +7,9 @@ import re
 import shlex
 from collections.abc import Sequence
 
+from depalma.model.data.path_claims import start_of
+from depalma.model.jobs import JobSpec
+
 #: The programs that run scripts without a `#!` line. A script with any other suffix is for a shell.
 BY_SUFFIX = {
     ".py": "python3", ".r": "Rscript", ".jl": "julia", ".pl": "perl", ".rb": "ruby", ".js": "node", ".bash": "bash",
@@ -75,3 +78,9 @@ def leading_comments(text: str) -> list[str]:
             break
         lines.append(line)
     return lines
+
+
+def script_place(spec: JobSpec, word: str) -> str:
+    """Returns where in its snapshot a step has the script that it calls by this path; empty if that lies outside."""
+    place = posixpath.normpath(posixpath.join(start_of(spec), word))
+    return place if spec.project and spec.project.source and not place.startswith(("../", "/")) else ""
