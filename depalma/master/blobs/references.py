@@ -17,7 +17,7 @@ from depalma.model import JobSpec, Payload
 from depalma.model.data.attachments import Attached, Table
 from depalma.model.data.digests import is_chunked
 from depalma.model.data.each_file import giver_of
-from depalma.model.jobs import data_versions_of
+from depalma.model.jobs import data_versions_of, script_of
 
 #: Tasks that are scanned before other work of the event loop gets a turn.
 _AT_ONCE = 1_000
@@ -307,7 +307,8 @@ def _given_to_readers(spec: JobSpec) -> set[str]:
         return set()
     own = spec.each_file.tree if spec.each_file and not (spec.each_file.data or giver_of(spec)) else None
     data = (one.tree for one in data_versions_of(spec) if one.user == spec.user)  # Others' are not theirs to pass on.
-    return {payload.digest for payload in (spec.inputs, spec.stdin, spec.arguments, own, *data) if payload}
+    text = script.text if (script := script_of(spec)) else None
+    return {payload.digest for payload in (spec.inputs, spec.stdin, spec.arguments, own, text, *data) if payload}
 
 
 def owner_of(job: Job) -> Owner:
