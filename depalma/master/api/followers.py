@@ -13,7 +13,8 @@ from depalma.master.api.problems import Problem
 from depalma.master.api.route_permissions import Permission
 from depalma.master.api.services import RequestContext
 from depalma.master.leader.pairing import NoPartners, Pairer
-from depalma.model.jobs import JobSpec
+from depalma.model.jobs import JobSpec, checkpoint_dependency
+from depalma.model.submission.arrays import indices_of
 from depalma.model.submission.followers import FOLLOWS, as_follower
 from depalma.model.submission.item_names import has_names
 
@@ -44,14 +45,36 @@ class Followers:
         return list(self._specs.values())
 
     async def check_items(self) -> None:
-        """Refuses jobs that the leader would fail for their items. Their arguments must have been checked."""
+        """Refuses jobs that the leader would fail or mix up for their items. Their arguments must have been checked."""
         pairer = Pairer(self._api.services.blobs, self._spec_of, self._label_of)
-        for job in self._order:
-            try:
-                if pairer.can_pair(job):
-                    await pairer.tables(job)
-            except NoPartners as error:
-                raise self._refusal(job, error) from None
+        try:
+            for job in filter(pairer.can_pair, self._order):
+                await pairer.tables(job)
+            for job in self._specs:
+                await self._check_checkpoints(pairer, job)
+        except NoPartners as error:
+            raise self._refusal(job, error) from None
+
+    async def _check_checkpoints(self, pairer: Pairer, job: int) -> None:
+        """Refuses a task that would get the checkpoint of another item, since the state pairs these by index."""
+        spec, taken = self._specs[job], checkpoint_dependency(self._specs[job])
+        if taken is None or taken.checkpoint_task is not None or taken.best is not None:
+            return
+        if not (
+            _has_items(spec) and has_names(spec) and self._is_map(taken.job) and has_names(self._spec_of(taken.job))
+        ):
+            return
+        if source := self._api.state.jobs.get(taken.job):
+            check_job(self._api.caller, Permission.OUTPUT, source)
+        label = self._label_of(taken.job)
+        if not pairer.knows_items(taken.job):
+            raise NoPartners(f"checkpoint: the items of {label} are not known yet; submit this job when they are")
+        own, other = await pairer.items_of(job), await pairer.items_of(taken.job)
+        saved = dict(zip(indices_of(other.spec), other.rows, strict=True)) if len(other.rows) > 1 else {}
+        for index, row in zip(indices_of(spec), own.rows, strict=True):
+            if (name := saved.get(index, row).name) != row.name:
+                advice = "give the items in the same order, or name the task to start from"
+                raise NoPartners(f"{row.name!r} would start from the checkpoint of {name!r} in {label}; {advice}")
 
     def _marked(self, spec: JobSpec) -> JobSpec:
         """Marks a spec after those that it follows. Errors: ValueError."""

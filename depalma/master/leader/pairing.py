@@ -38,7 +38,11 @@ class Pairer:
         spec = self._spec_of(job)
         followed = [one.job for one in spec.after if one.by_name]
         needed = followed if (giver := giver_of(spec)) and giver.each else [job, *followed]
-        return bool(followed) and all(one in self._items or not lacks_tasks(self._spec_of(one)) for one in needed)
+        return bool(followed) and all(map(self.knows_items, needed))
+
+    def knows_items(self, job: int) -> bool:
+        """Returns whether `items_of` can answer for a job."""
+        return job in self._items or not lacks_tasks(self._spec_of(job))
 
     async def tables(self, job: int) -> tuple[PairTable, ...]:
         """Returns the partners of a job's tasks."""
