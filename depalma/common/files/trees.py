@@ -258,17 +258,17 @@ class TreeIndex:
         """Returns all members with their names, and hard links as their files."""
         return ((name, self._with_contents(member)) for name, member in self._members.items())
 
-    def matching(self, glob: str) -> Iterator[str]:
+    def matching(self, glob: str, *, all_files: bool = False) -> Iterator[str]:
         """Yields in order the paths of the files and directories that a shell would match, with no final slash.
 
-        A link counts as what it leads to, but is not searched.
+        A link counts as what it leads to, but is not searched. `all_files` gives hidden files too, and no directories.
         """
-        takes_files, takes_directories = not glob.endswith("/"), not means_all_files(glob)
+        takes_files, takes_directories = not glob.endswith("/"), not (all_files or means_all_files(glob))
         glob = f"{glob}/*" if glob.rpartition("/")[2] == "**" else glob.rstrip("/")
         for name, member in self._members.items():
             target = self._resolved(name)
             is_wanted = target is not None and (takes_files if target.entry.is_file else takes_directories)
-            if is_wanted and matches(member.entry.path, glob, hides_dots=True):
+            if is_wanted and matches(member.entry.path, glob, hides_dots=not all_files):
                 yield member.entry.path
 
     def members_at(self, paths: Iterable[str]) -> dict[str, Member]:

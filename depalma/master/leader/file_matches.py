@@ -15,9 +15,9 @@ class NoFiles(Exception):
     """A job can get no tasks, and a later try cannot help."""
 
 
-def task_paths(index: TreeIndex, pattern: str) -> list[str]:
+def task_paths(index: TreeIndex, pattern: str, *, all_files: bool = False) -> list[str]:
     """Returns the paths that match, in order. It may take a second. Errors: NoFiles."""
-    paths = list(islice(index.matching(pattern), MAX_FILES + 1))
+    paths = list(islice(index.matching(pattern, all_files=all_files), MAX_FILES + 1))
     if len(paths) > MAX_FILES:
         raise NoFiles(f"more than {MAX_FILES:,} files match; choose fewer with each job, or match their directories")
     if not paths:

@@ -70,7 +70,8 @@ async def find_files(blobs: BlobService, jobs: Mapping[int, Job], spec: JobSpec)
     if own.tree is None:
         raise NoFiles("the data set has no version")
     index = await tree_index(blobs, own.tree)
-    paths = await asyncio.to_thread(task_paths, index, own.pattern)
+    # A stored job of 0.7, which has no `option_places`, keeps the meaning that its pattern had.
+    paths = await asyncio.to_thread(task_paths, index, own.pattern, all_files=not spec.option_places)
     if spec.by:
         await asyncio.to_thread(_check_names, spec, paths)
     packed = items.pack([path.encode(errors="surrogateescape") for path in paths])
