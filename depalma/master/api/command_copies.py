@@ -10,9 +10,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from depalma.model.data.each_file import lacks_tasks
 from depalma.model.jobs import Columns, JobSpec
 from depalma.model.software.images import IMAGE_COMMAND
-from depalma.model.submission.cells import places_in_options
+from depalma.model.submission.cells import is_map, places_in_options
 from depalma.model.submission.map_template import count_places
 from depalma.model.submission.shell_lines import names_no_program, needs_shell, split_words, unquoted_part
 from depalma.model.submission.typed_commands import (
@@ -82,6 +83,17 @@ def with_values_of(
             f"it takes no values, but --env or --output needs {of_options[0]}; use that in the command too"
         )
     return replace(copy, columns=columns) if takes_values else replace(copy, columns=None, arguments=None)
+
+
+def changed_meaning(earlier: JobSpec, changes: Mapping[str, Any]) -> str:
+    """Returns what a copy would inherit from a map of 0.7, and read otherwise than that did; empty if nothing."""
+    if earlier.option_places or not is_map(earlier):
+        return ""
+    if lacks_tasks(earlier) and earlier.each_file and earlier.each_file.pattern and "each_file" not in changes:
+        return "the pattern of --each-file"
+    env = {name: value for name, value in earlier.env.items() if name not in changes.get("env", ())}
+    inherited = replace(earlier, env=env, outputs=() if "outputs" in changes else earlier.outputs, each_file=None)
+    return next((f"{typed} in --env or --output" for typed in places_in_options(inherited)), "")
 
 
 def like_words(earlier: JobSpec, copy: JobSpec) -> tuple[str, ...]:

@@ -12,7 +12,6 @@ from depalma.master.blobs.service import BlobService
 from depalma.master.state.commands import AddSchedule, AnyLogCommand, SubmitGraph, SubmitJob
 from depalma.model import JobSpec
 from depalma.model.submission.cells import fills_options, is_map, options_problem, own_outputs, places_in_options
-from depalma.model.submission.typed_commands import ONE_VALUE
 
 
 async def with_option_places(blobs: BlobService, command: AnyLogCommand) -> AnyLogCommand:
@@ -40,8 +39,8 @@ async def _checked(blobs: BlobService, spec: JobSpec, step: str = "") -> JobSpec
 def _with_places(spec: JobSpec) -> JobSpec:
     if problem := options_problem(spec):
         raise ValueError(problem)
-    if places_in_options(replace(spec, each_file=None, outputs=(), reads=())):  # Its tasks get values by `env`.
-        spec = replace(spec, columns=replace(spec.columns or ONE_VALUE, appends=False))
+    if spec.columns and places_in_options(replace(spec, each_file=None, outputs=(), reads=())):
+        spec = replace(spec, columns=replace(spec.columns, appends=False))  # Its tasks get values by `env`.
     return replace(spec, option_places=places_in_options(spec))
 
 

@@ -11,7 +11,7 @@ from functools import lru_cache
 from depalma.model.jobs import OPTIONS, Columns, JobSpec
 from depalma.model.options import parts_of
 from depalma.model.submission.map_rows import row_in
-from depalma.model.submission.map_template import places_in, unknown_names, values_at, with_values
+from depalma.model.submission.map_template import REPLACEMENT, places_in, unknown_names, values_at, with_values
 from depalma.model.submission.typed_commands import template_of, typed_words
 from depalma.model.text.amounts import counted
 
@@ -74,6 +74,9 @@ def options_problem(spec: JobSpec) -> str:
                 return f"{flag}: {typed} is replaced only in the command, --env, --input, --output and --reads{advice}"
             if typed in _NO_CELLS:
                 return f"{flag}: {typed} is replaced only in the command{advice}"
+            if field == "env" and REPLACEMENT.fullmatch(typed):  # Variables often hold JSON or a format.
+                instead = f"pass a value by a shell line such as 'SEED={typed} program'"
+                return f"{flag}: {typed} is not replaced in a variable, only a column's name is; {instead}{advice}"
             if abs(int(place["position"] or 0)) > columns.count:
                 return f"{flag}: {typed}: the input has only {counted(columns.count, 'column')}{advice}"
         if any(columns.names) and (unknown := unknown_names(text, columns.names)):

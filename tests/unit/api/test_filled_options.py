@@ -50,7 +50,9 @@ def test_each_option_is_filled_or_refused(field: str) -> None:
     [
         ({"checkpoint": "runs/{}"}, "--checkpoint: {} is replaced only in"),
         ({"env": {"A": "{y}"}}, "--env: no column has the name {y}"),
-        ({"env": {"A": "{2}"}}, "--env: {2}: the input has only 1 column"),
+        ({"env": {"A": '{"opt": {}}'}}, "--env: {} is not replaced in a variable"),
+        ({"env": {"A": "{x} {1/.}"}}, "'SEED={1/.} program'; with --literal-braces"),
+        ({"outputs": ["{2}"]}, "--output: {2}: the input has only 1 column"),
         ({"outputs": ["{#}.txt"]}, "--output: {#} is replaced only in the command"),
         ({"outputs": ["{x}"], "arguments": Payload(inline=items.pack([b"../a"]))}, "--output {x} gives '../a'"),
     ],
@@ -81,3 +83,16 @@ async def test_a_copy_cannot_drop_the_values_that_its_options_use(bench: Bench) 
     earlier = (await bench.post("/v1/jobs", job, 201))["id"]
     refusal = await bench.post(f"/v1/jobs/{earlier}/like", {"command_line": "make", "task": 0}, 400)
     assert "--env or --output needs {x}" in refusal["detail"]
+
+
+@pytest.mark.parametrize(
+    ("fields", "again"),
+    [({"env": {"A": "{x}"}}, 201), ({"env": {"A": "{}"}}, 400), ({"outputs": ("{}.txt",)}, 201)],
+)
+async def test_no_copy_fills_what_a_job_of_0_7_has_kept(bench: Bench, fields: dict[str, Any], again: int) -> None:
+    stored = bench.submit(**msgspec.structs.asdict(MAP) | fields)
+
+    refusal = await bench.post(f"/v1/jobs/{stored}/like", {}, 400)
+
+    assert "is from before 0.8" in refusal["detail"]
+    await bench.post(f"/v1/jobs/{stored}/like", {"changes": fields}, again)

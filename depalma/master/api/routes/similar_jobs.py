@@ -17,6 +17,7 @@ from msgspec.structs import asdict, replace
 from depalma.common.blob_files.errors import UnknownBlob
 from depalma.master.api.command_copies import (
     NO_COMMAND,
+    changed_meaning,
     check_image_command,
     edited_fields,
     like_words,
@@ -326,6 +327,9 @@ def _check_can_be_copied(job: Job, task: int | None, changes: dict[str, Any]) ->
         raise Problem("job_removed", f"the files of job {job.id} were removed, so it cannot be copied")
     if task is None and not job.reruns().in_a_copy and "arguments" not in changes:
         raise Problem("bad_field", f"job {job.id} got its tasks after its submission, so it cannot be copied; retry it")
+    if changed := changed_meaning(job.spec, changes):
+        advice = "give that option again, or submit the job anew"
+        raise Problem("bad_field", f"job {job.id} is from before 0.8, when {changed} had another meaning; {advice}")
     if job.spec.hosts and "count" in changes and "hosts" not in changes:
         raise Problem("bad_field", f"job {job.id} runs over several hosts; with another array, give the hosts too")
     # The array of a Slurm script over several nodes lists no indices.
