@@ -44,8 +44,8 @@ async def test_a_chosen_task_an_only_task_and_arrays_need_no_equal_names(bench: 
 
 
 async def test_groups_are_compared_by_their_own_names(bench: Bench) -> None:
-    groups = SAVES | {"name": "groups", "by": "{//}", "after": [{"job": -1, "each": True}]}
-    steps = [over("x/1", "y/1", "x/2"), groups]
+    groups = SAVES | {"name": "groups", "by": "{.}", "after": [{"job": -1, "each": True}]}
+    steps = [over("x.1", "y.1", "x.2"), groups]
 
     refusal = await bench.post("/v1/graphs", {"jobs": [*steps, over("y", "x", after=[takes(-2)])]}, 400)
 

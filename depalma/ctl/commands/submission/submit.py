@@ -41,6 +41,7 @@ from depalma.model.software.images import IMAGE_COMMAND
 @spec_options("submit")
 @click.option("--wait", is_flag=True, help="Wait for the job and exit with its code.")
 @LIKE
+@click.option("--literal-braces", is_flag=True, help="If tasks get values, replace only {}, and only in the command.")
 @click.option("--dry-run", is_flag=True, help="Print what would run, where and when, but submit nothing.")
 @click.option("-f", "--file", "graph", metavar="GRAPH", help="Submit a YAML file of jobs that wait for each other.")
 @click.option(
@@ -65,6 +66,8 @@ def submit(
     """
     session: CliSession = ctx.obj
     session.passes_job_code = wait
+    if ctx.params["literal_braces"] and (like, graph) != (None, None):
+        raise click.UsageError("--literal-braces cannot go with --like or -f; in a graph's file, write it as a key")
     if graph is not None:
         from depalma.ctl.spec.graph import submit_file
 
@@ -106,9 +109,10 @@ def _command(ctx: click.Context, words: Sequence[str]) -> Command:
 def _submit_new(ctx: click.Context, given: Command, *, dry_run: bool, waits: bool) -> int | None:
     """Submits a new job and returns its id, or only prints its forecast and returns None."""
     session: CliSession = ctx.obj
-    spec = job_spec(ctx, given, upload=not dry_run)
+    columns = {"columns": {"literal_braces": True}} if ctx.params["literal_braces"] else {}
+    spec = job_spec(ctx, given, upload=not dry_run) | columns
     if dry_run:
-        spec = job_spec(ctx, given) if spec.get("reuse") else spec  # The leader compares the files.
+        spec = job_spec(ctx, given) | columns if spec.get("reuse") else spec  # The leader compares the files.
         show_trial(session, session.run(submissions.trial(spec)))
         return None
     job = post_job(session, spec)
