@@ -250,7 +250,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
         Option("--in-scratch", "switch", "files", keyword="in_scratch",
             not_in=("notebook",), help="Run a script in a scratch directory, even if hosts share yours.")] = ""
     env: Annotated[dict[str, str], Option("--env K=V", "texts", "packages",
-        help="Set an environment variable. Without =V, it gets your value. In a map, V may have {}.",
+        help="Set an environment variable. Without =V, it gets your value. In a map, V may have {COLUMN}.",
         seen_by="owner", compared="by_contents", braces="filled")] = {}
     function: Annotated[str, Option(seen_by="readers")] = ""
     function_pickle: Annotated[Payload | None, Option(seen_by="owner")] = None

@@ -79,7 +79,7 @@ def test_a_follower_reads_the_path_in_a_cell(client: Client, tmp_path: Path) -> 
 
 
 def test_nothing_is_appended_to_a_command_that_gets_values_in_variables(client: Client) -> None:
-    job = client.command(["sh", "-c", "echo $SEED $#", "sh"], arguments=["7"], env={"SEED": "{}"})
+    job = client.command(["sh", "-c", "echo $SEED $#", "sh"], arguments={"seed": [7]}, env={"SEED": "{seed}"})
 
     assert job.wait(60).logs() == "7 0\n"
 
