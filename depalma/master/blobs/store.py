@@ -40,9 +40,11 @@ def reserve_of(directory: Path) -> int:
 
 def blob_path(directory: Path, digest: str) -> Path:
     """Returns where a store in this directory has a blob."""
-    if is_chunked(digest):
-        return directory / _CHUNKED / digest
-    return directory / digest[:2] / digest[2:]
+    return directory / _name_of(digest)
+
+
+def _name_of(digest: str) -> str:
+    return f"{_CHUNKED}/{digest}" if is_chunked(digest) else f"{digest[:2]}/{digest[2:]}"
 
 
 def _close_opened(opening: Future[BufferedReader]) -> None:
@@ -86,9 +88,9 @@ class BlobStore:
         """Returns the blob's length in bytes; None if it is not here, complete and durable."""
         if digest in self._finishing or (is_chunked(digest) and digest not in self.chunked.sizes):
             return None
-        try:
-            return self.path(digest).stat().st_size
-        except FileNotFoundError, ValueError:
+        try:  # Making a `Path` takes longer than asking the disk, and reuse asks for each task.
+            return os.path.getsize(f"{self.directory}/{_name_of(digest)}") if is_digest(digest) else None
+        except FileNotFoundError:
             return None
 
     async def digests(self) -> list[str]:

@@ -40,7 +40,8 @@ def has_reusable_result(job: Job | None, index: int, key: bytes) -> bool:
     """Returns whether a task has this key and has succeeded, with the rest of its gang, and its files are kept."""
     if job is None or job.keys is None or job.removed or not job.has(index):
         return False
-    has_succeeded = all(job.states[position] == SUCCEEDED for position in positions_with(job, index))
+    gang = positions_with(job, index)
+    has_succeeded = job.states.count(SUCCEEDED, gang.start, gang.stop) == len(gang)
     return has_succeeded and job.keys.key_of(index - job.first) == key
 
 
