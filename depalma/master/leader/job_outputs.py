@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import posixpath
 from collections.abc import Iterable, Iterator, Mapping
+from functools import lru_cache
 from itertools import accumulate
 from typing import NamedTuple
 
@@ -23,6 +24,7 @@ from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.data.each_file import MAX_FILES
 from depalma.model.data.path_claims import replaced_paths
 from depalma.model.data.task_parts import Part, is_array, parts_of, place_of, task_directories
+from depalma.model.jobs import Columns
 from depalma.model.protocols.agents import JobOutput
 from depalma.model.protocols.blobs import LeftBy
 from depalma.model.submission.item_names import has_names, name_of
@@ -107,18 +109,32 @@ def has_files(job: Job, task: int | None) -> Steps[bool]:
 
 async def names_of(blobs: BlobService, job: Job, tasks: Iterable[int] | None = None) -> Names:
     """Returns the names of these tasks, or of all, if they have any. Errors: UnknownBlob, BadBlob, OSError."""
-    spec, packed = job.spec, job.spec.arguments
-    if packed is None or job.removed or not has_names(spec):
+    if job.spec.arguments is None or job.removed or not has_names(job.spec):
         return {}
     names, slices = {}, Slices()
     for index in range(job.first, job.first + job.total) if tasks is None else filter(job.has, tasks):
-        payload, place = job.argument_of(index)
-        if payload is None or job.removed:  # That may happen during a pause.
+        if job.removed or (name := await name_of_task(blobs, job, index)) is None:  # That may happen during a pause.
             return {}
-        argument = await blobs.item(payload.digest, place) if payload.digest else items.read(payload.inline, place)
-        names[index] = name_of(spec, argument)
+        names[index] = name
         await slices.pause_if_due()
     return names
+
+
+async def name_of_task(blobs: BlobService, job: Job, index: int) -> str | None:
+    """Returns a task's name in a job that `has_names`; None if it has no argument. Errors: those of `names_of`."""
+    payload, place = job.argument_of(index)
+    if payload is None or not payload.digest:
+        return None if payload is None else name_of(job.spec, items.read(payload.inline, place))
+    known = _known_names(payload.digest, job.spec.by, job.spec.columns)
+    if place not in known:
+        known[place] = name_of(job.spec, await blobs.item(payload.digest, place))
+    return known[place]
+
+
+@lru_cache(maxsize=4)
+def _known_names(digest: str, by: str, columns: Columns | None) -> dict[int, str]:
+    """Returns the names that were read from stored arguments, which followers and repeated jobs have in common."""
+    return {}
 
 
 async def left_on_host(blobs: BlobService, job: Job, task: int | None, host: str) -> list[LeftBy]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import glob
 import posixpath
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 
 from depalma.model.jobs import OPTIONS, Columns, JobSpec
@@ -86,14 +86,18 @@ def options_problem(spec: JobSpec) -> str:
     return ""
 
 
-def given_values(spec: JobSpec, argument: bytes) -> dict[str, list[str]]:
-    """Returns all that a task learns of its argument: the values of each replacement string, as that was typed.
+def value_reader(spec: JobSpec) -> Callable[[bytes], dict[str, list[str]]]:
+    """Returns the function that gives all that a task learns of its argument, by each replacement string as typed.
 
     `{#}` is 0 unless the argument holds the number.
     """
-    row, number = row_in(spec.columns or Columns(), argument.decode(errors="surrogateescape"))
-    places = template_of(spec).places | _places(spec, spec.option_places)
-    return {typed: values_at(place, row, number or 0) for typed, place in places.items() if typed != "{%}"}
+    columns, places = spec.columns or Columns(), template_of(spec).places | _places(spec, spec.option_places)
+
+    def values(argument: bytes) -> dict[str, list[str]]:
+        row, number = row_in(columns, argument.decode(errors="surrogateescape"))
+        return {typed: values_at(place, row, number or 0) for typed, place in places.items() if typed != "{%}"}
+
+    return values
 
 
 def fills_options(spec: JobSpec) -> bool:

@@ -12,12 +12,12 @@ from depalma.common.files.globs import matches
 from depalma.model.jobs import EachFile, JobSpec
 from depalma.model.submission.cells import (
     fills_options,
-    given_values,
     options_problem,
     own_outputs,
     own_variable,
     places_in_options,
     used_cells,
+    value_reader,
 )
 from depalma.model.submission.map_rows import NamedRow, argument_of
 from depalma.model.submission.reads import read_paths
@@ -89,12 +89,12 @@ def test_given_values_are_equal_just_if_the_task_gets_the_same() -> None:
     for _ in range(2_000):
         headings = rng.sample(["a", "b", "c", "d"], rng.randint(2, 4))
         spec = map_job(rng.choice(["e {a} {b}", "e {a}{2}", "e {}", "e {a/.}", "e"]), len(headings), headings)
-        spec = stored(replace(spec, reuse=True, env={"V": rng.choice(["{c}", "{-1}", "x"])}))
+        spec = stored(replace(spec, reuse=True, env={"V": rng.choice(["{c}", "{d/}", "x"])}))
         if options_problem(spec):
             continue
         argument = argument_of(spec.columns, tuple(rng.choice(["x", "y z"]) for _ in headings))
         gets = line_of_task(spec, argument, 0), own_variable(spec, "V", spec.env["V"], argument)
-        key = spec.line, spec.env["V"], *sorted(map(repr, given_values(spec, argument.encode()).items()))
+        key = spec.line, spec.env["V"], *sorted(map(repr, value_reader(spec)(argument.encode()).items()))
         assert seen.setdefault(key, gets) == gets
 
 
@@ -102,6 +102,6 @@ def test_a_sealed_task_is_not_told_where_its_columns_stand() -> None:
     def run(**cells: str) -> tuple[object, ...]:
         spec = replace(map_job("echo {b} {a}", len(cells), tuple(cells)), reuse=True)
         argument = argument_of(spec.columns, tuple(cells.values()))
-        return argv_of(spec, argument), given_values(spec, argument.encode())
+        return argv_of(spec, argument), value_reader(spec)(argument.encode())
 
     assert run(a="1", b="2") == run(note="x", b="2", a="1")

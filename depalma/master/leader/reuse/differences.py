@@ -8,7 +8,7 @@ from itertools import islice
 from depalma.common.event_loop import Slices
 from depalma.master.leader.reuse.comparison import Comparer
 from depalma.master.leader.reuse.contents import UNREADABLE, Listing, Stored
-from depalma.master.leader.reuse.given import PROJECT, Given, Part, Parts
+from depalma.master.leader.reuse.given import PROJECT, Given, Part, Parts, digests_of
 from depalma.master.state.jobs import Job
 from depalma.master.state.printable_text import shown
 from depalma.master.state.task_states import SUCCEEDED
@@ -32,7 +32,7 @@ def _listed(names: Sequence[str], total: int = 0) -> str:
 
 
 def _differing(now: Parts, before: Parts) -> tuple[str, ...]:
-    digests, earlier = ({name: part.digest for name, part in parts.items()} for parts in (now, before))
+    digests, earlier = digests_of(now), digests_of(before)
     return tuple(name for name in digests | earlier if digests.get(name) != earlier.get(name))
 
 

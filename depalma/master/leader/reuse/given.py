@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import hmac
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import cached_property
 from typing import NamedTuple
 
 import msgspec
@@ -17,7 +18,7 @@ from depalma.common.event_loop import Slices
 from depalma.common.files import names
 from depalma.common.files.trees import TreeIndex
 from depalma.master.leader.context import LeaderContext
-from depalma.master.leader.job_outputs import job_outputs_for
+from depalma.master.leader.job_outputs import job_outputs_for, name_of_task
 from depalma.master.leader.reuse.contents import Contents, Listing, Stored, listing_of_members
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.gangs import checkpoint_owner
@@ -29,8 +30,8 @@ from depalma.model.data.fingerprints import PREFIX_BYTES, fingerprint_in
 from depalma.model.data.module_origins import ORIGINS, Origins
 from depalma.model.jobs import OPTIONS, checkpoint_dependency, script_of
 from depalma.model.protocols.agents import JobOutput
-from depalma.model.submission.cells import given_values
-from depalma.model.submission.item_names import has_names, name_of
+from depalma.model.submission.cells import value_reader
+from depalma.model.submission.item_names import has_names
 from depalma.model.submission.reads import NO_STAMP, ReadPath, read_paths, split_stamps, stamps_bytes
 from depalma.model.submission.reuse import KEY_BYTES, hides_position
 from depalma.model.submission.slurm_arrays import ARRAY_TAG
@@ -71,8 +72,8 @@ def _part(*values: object) -> Part:
     return Part(blake3(_encode(values)).digest(KEY_BYTES))
 
 
-def _digest_of(parts: Parts) -> bytes:
-    return _part({name: part.digest for name, part in parts.items()}).digest
+def digests_of(parts: Parts) -> dict[str, bytes]:
+    return {name: part.digest for name, part in parts.items()}
 
 
 class Given:
@@ -94,7 +95,7 @@ class Given:
         await self.shared()
         if any(stamp == NO_STAMP for _, stamp in await self._stamped_paths(index)):
             return os.urandom(KEY_BYTES)  # It may find the path on its own host, but nobody knows with what files.
-        return _part(_SEALED, self._shared_digest, _digest_of(await self.own(index))).digest
+        return _part(_SEALED, self._shared_digest, digests_of(await self.own(index))).digest
 
     async def shared(self) -> Parts:
         """Returns the parts that all tasks have."""
@@ -102,7 +103,7 @@ class Given:
             self._shared = await self.from_submission()
             if outputs := await job_outputs_for(self._context.blobs, self._jobs, self.job):
                 self._shared["the files of earlier jobs"] = await self._outputs(outputs)
-            self._shared_digest = _digest_of(self._shared)
+            self._shared_digest = _part(digests_of(self._shared)).digest
         return self._shared
 
     async def from_submission(self) -> Parts:
@@ -172,11 +173,15 @@ class Given:
         spec, argument = self.job.spec, await self.argument_of(index)
         if argument is None or spec.kind == "function":
             return {"the argument": _part(await self.identity_of(index))}
-        values = given_values(spec, argument)
+        values = self._values_of(argument)
         if values.get("{#}") == ["0"]:
             values["{#}"] = [str((spec.indices[index] if spec.indices else index) + 1)]
         parts = {f"the value of {typed}": _part(ascii(its)) for typed, its in values.items()}
-        return parts | {"its rank": _part(self._rank_of(index))}
+        return parts | {"its rank": _part(rank)} if (rank := self._rank_of(index)) else parts
+
+    @cached_property
+    def _values_of(self) -> Callable[[bytes], dict[str, list[str]]]:
+        return value_reader(self.job.spec)
 
     def _rank_of(self, index: int) -> int:
         return (index - self.job.first) % (self.job.request.gang or 1)
@@ -197,11 +202,11 @@ class Given:
         """Returns a task's name or argument, its index unless it is not told that, and its rank in its gang."""
         job = self.job
         told = None if hides_position(job.spec) else job.spec.indices[index] if job.spec.indices else index
+        if has_names(job.spec) and (name := await name_of_task(self._context.blobs, job, index)) is not None:
+            return name.encode(), told, self._rank_of(index)
         argument = await self.argument_of(index)
         if argument and job.spec.kind == "function":
             argument = fingerprint_in(argument) or argument
-        elif argument is not None and has_names(job.spec):
-            argument = name_of(job.spec, argument).encode()
         return argument, told, self._rank_of(index)
 
     async def argument_of(self, index: int) -> bytes | None:
