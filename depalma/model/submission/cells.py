@@ -5,13 +5,13 @@ from __future__ import annotations
 import glob
 import posixpath
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 
 from depalma.model.jobs import OPTIONS, Columns, JobSpec
 from depalma.model.options import parts_of
 from depalma.model.submission.map_rows import row_in
-from depalma.model.submission.map_template import places_in, unknown_names, values_at, with_values
+from depalma.model.submission.map_template import REPLACEMENT, places_in, unknown_names, values_at, with_values
 from depalma.model.submission.typed_commands import template_of, typed_words
 from depalma.model.text.amounts import counted
 
@@ -76,6 +76,9 @@ def options_problem(spec: JobSpec) -> str:
                 return f"{flag}: {typed} is replaced only in the command, --env, --input, --output and --reads{advice}"
             if typed in _NO_CELLS:
                 return f"{flag}: {typed} is replaced only in the command{advice}"
+            if field == "env" and REPLACEMENT.fullmatch(typed):  # Variables often hold JSON or a format.
+                instead = f"pass a value by a shell line such as 'SEED={typed} program'"
+                return f"{flag}: {typed} is not replaced in a variable, only a column's name is; {instead}{advice}"
             if abs(int(place["position"] or 0)) > columns.count:
                 return f"{flag}: {typed}: the input has only {counted(columns.count, 'column')}{advice}"
         if any(columns.names) and (unknown := unknown_names(text, columns.names)):
@@ -83,14 +86,18 @@ def options_problem(spec: JobSpec) -> str:
     return ""
 
 
-def given_values(spec: JobSpec, argument: bytes) -> dict[str, list[str]]:
-    """Returns all that a task learns of its argument: the values of each replacement string, as that was typed.
+def value_reader(spec: JobSpec) -> Callable[[bytes], dict[str, list[str]]]:
+    """Returns the function that gives all that a task learns of its argument, by each replacement string as typed.
 
     `{#}` is 0 unless the argument holds the number.
     """
-    row, number = row_in(spec.columns or Columns(), argument.decode(errors="surrogateescape"))
-    places = template_of(spec).places | _places(spec, spec.option_places)
-    return {typed: values_at(place, row, number or 0) for typed, place in places.items() if typed != "{%}"}
+    columns, places = spec.columns or Columns(), template_of(spec).places | _places(spec, spec.option_places)
+
+    def values(argument: bytes) -> dict[str, list[str]]:
+        row, number = row_in(columns, argument.decode(errors="surrogateescape"))
+        return {typed: values_at(place, row, number or 0) for typed, place in places.items() if typed != "{%}"}
+
+    return values
 
 
 def fills_options(spec: JobSpec) -> bool:
