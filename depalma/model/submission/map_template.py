@@ -290,8 +290,11 @@ def with_constants(line: str, place: re.Pattern[str], value_of: Callable[[re.Mat
     for match in place.finditer(line):
         before, position, value = shell.before_value(line[position : match.start()]), match.end(), value_of(match)
         quote, may_join = shell.quote, shell.is_in_document or re.search(r"(\$\w+|\\)\Z", before)
+        # A number needs no quotes, which arithmetic and ranges refuse. But `2>` redirects, and `{2}` is a column.
+        if is_number := re.fullmatch(r"-?[0-9]+", value):
+            may_join = may_join or re.match(r"[./]*\}" if before.endswith("{") else r"[0-9]*[<>\\]", line[position:])
         if re.fullmatch(r"[\w@%+=:,./-]+", value) and not may_join:
-            pieces += before, value if quote else f"'{value}'"
+            pieces += before, value if quote or is_number else f"'{value}'"
         else:
             name = variables.get(value) or variables.setdefault(value, next(unused))
             pieces += before, _reference([name], _Place(before, match, quote))

@@ -108,6 +108,23 @@ def test_a_value_in_a_line_is_one_word_and_never_code(line: str, *, is_map: bool
         assert subprocess.run(argv, capture_output=True, text=True, check=True).stdout == value + cell
 
 
+@pytest.mark.parametrize(
+    ("line", "printed"),
+    [
+        ("for ((i=0;i<{n};i++)); do echo $i; done", "0 1"),
+        ("for ((i=0;{n}>i;i++)); do echo $i; done", "0 1"),
+        ("echo {1..{n}} {{n}..3} $(({n}+1))", "1 2 2 3 3"),
+        ("echo {n}>/dev/stdout {n}1>/dev/stdout", "2 21"),
+        ("echo a{{n}} 'b{{n}}'", "a{2} b{2}"),
+    ],
+)
+def test_a_number_works_in_a_line_as_if_it_were_typed(line: str, printed: str) -> None:
+    step = {"command": f"{line}; : {{}}", "arguments": [["x", "y"]]}
+    job = specs_of({"parameters": {"n": 2}, "jobs": {"a": step}})["a"]
+    argv = argv_of(job.spec, job.arguments[0].decode())
+    assert subprocess.run(argv, capture_output=True, text=True, check=True).stdout.split() == printed.split()
+
+
 def test_a_line_whose_parameters_were_filled_in_takes_further_ones() -> None:
     line = "printf %s"
     for value in ("a b", "c'd", "e f"):
