@@ -109,7 +109,7 @@ def _command(ctx: click.Context, words: Sequence[str]) -> Command:
 def _submit_new(ctx: click.Context, given: Command, *, dry_run: bool, waits: bool) -> int | None:
     """Submits a new job and returns its id, or only prints its forecast and returns None."""
     session: CliSession = ctx.obj
-    columns = {"columns": {"literal_braces": True}} if ctx.params["literal_braces"] else {}
+    columns: dict[str, Any] = {"columns": {"literal_braces": True}} if ctx.params["literal_braces"] else {}
     spec = job_spec(ctx, given, upload=not dry_run) | columns
     if dry_run:
         spec = job_spec(ctx, given) | columns if spec.get("reuse") else spec  # The leader compares the files.
