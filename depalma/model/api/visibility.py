@@ -107,7 +107,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     SubmitDirectory: _seen_by(nobody="path inode changed_at hosts umask uid is_shared"),
     HostCwd: _seen_by(nobody="path is_required"),
     OutsideImage: _seen_by(nobody="directories submit_directory"),
-    Script: _seen_by(readers="name packages", owner="text place", nobody="path beside"),
+    Script: _seen_by(readers="name packages", owner="text place beside", nobody="path"),
     SlurmScript: _seen_by(
         nobody="path submit_dir exported options nodes tasks cpus_per_task cpus gpus memory_per_cpu_bytes "
         "memory_per_gpu_bytes signal part_of host_files login umask limits"
