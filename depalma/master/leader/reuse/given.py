@@ -109,6 +109,7 @@ class Given:
     async def from_submission(self) -> Parts:
         """Returns the parts that are known before any other job has ended."""
         job, spec = self.job, self.job.spec
+        spec = replace(spec, shell="") if spec.shell == "strict" else spec  # With `reuse`, any line is strict.
         fields: dict[str, dict[str, object]] = {}
         for field, name in _PART_OF_FIELD.items():
             if (value := getattr(spec, field)) != getattr(_PLAIN_JOB, field):
