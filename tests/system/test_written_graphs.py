@@ -210,7 +210,7 @@ LISTING = b"(echo ${0##*/} $1 $S; ls -AR . | grep -v ^start$; cat .depalmaignore
 SAME = {
     "a script": "--input raw list.sh x",
     "a script beside modules": "--input tools tools/main.py",
-    "a project": "--project . -- bash list.sh",
+    "a project": "--project . ls>list",
     "a project's script": "--project . tools/main.py",
     "a script that uses leaves out": "--project . --uses raw list.sh",
     "packages without a project": "--with $PWD/tools/empty-1-py3-none-any.whl list.sh",

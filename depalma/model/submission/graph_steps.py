@@ -63,14 +63,14 @@ def portable(spec: JobSpec) -> JobSpec:
     spec = replace(spec, **{one.field: one.default for one in OPTIONS.values() if one.field not in _WRITTEN})
     # A log on a host is no result, and the step would overwrite it.
     logs = {stream: "" for stream in ("stdout", "stderr") if getattr(spec, stream).startswith("/")}
-    own = spec.each_file
+    own, script = spec.each_file, script_of(spec)
     source = DataVersion(own.data.name, own.data.version) if own and own.data else None
     return replace(
         spec,
         **logs,
         project=spec.project and replace(spec.project, origins={}),
         image=spec.image and spec.image.summary(),
-        script=replace(script, path="") if (script := script_of(spec)) else False,
+        script=replace(script, path="", beside=re.sub(r"(?s)\A(\.\.)?/.*", "..", script.beside)) if script else False,
         data=tuple(replace(one, made_by=None) for one in spec.data),
         each_file=own and replace(own, local_paths=(), packed_from="", data=source),
         after=tuple(replace(one, job_name="") for one in spec.after),
