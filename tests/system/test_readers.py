@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -14,8 +15,10 @@ import pytest
 from click.testing import CliRunner
 
 from depalma import AsyncClient, Client, LocalCluster, Rejected
+from depalma.client.core import core_of
 from depalma.client.http.transport import Request
 from depalma.client.routes import data_sets as data_routes
+from depalma.client.routes.plain import send
 from depalma.ctl.main import cli
 from tests.support.directories import write_files
 from tests.system.calm import START_S, STEADY
@@ -256,3 +259,33 @@ def test_the_readers_of_a_graph_get_the_versions_of_its_users_own_data(lab: Lab)
         lab.ctl("bob", "data", "get", name, lab.folder / "refused", code=5)
     lab.ctl("ann", "set", "handed", "--readers", "")
     lab.ctl("bob", "data", "get", "used@1", lab.folder / "taken back", code=3)
+
+
+def test_an_upload_of_the_same_bytes_tells_nothing_about_a_data_set(lab: Lab) -> None:
+    def ask(name: str) -> str:
+        try:
+            return f"version {json.loads(get(lab.bob, f'/v1/data/{name}'))['version']}"
+        except Rejected as error:
+            return str(error)
+
+    def answers() -> list[str]:
+        return [ask(f"guessed{version}") for version in ("", "@1", "@2", "@3")]
+
+    old, new = lab.records("guessed"), lab.records("guessed later")
+    lab.ann.add_data("guessed", old)
+    lab.ann.command(["true"], data="guessed").wait(60)
+    lab.ann.add_data("guessed", new)
+    before = answers()
+    assert not any(answer.startswith("version") for answer in before)
+    lab.bob.add_data("old-guess", old)
+    lab.bob.add_data("new-guess", new)
+    assert answers() == before
+
+    lab.ann.set_data("guessed", readers=["bob"])
+    assert answers()[:3] == ["version 2", f"{before[1]}; there are the versions 2", "version 2"]
+    lab.ann.set_data("guessed", readers=[])
+    tree = json.loads(get(lab.bob, "/v1/data/new-guess"))["tree"]
+    claim = {"name": "guessed", "version": 2, "user": "bob", "tree": tree}
+    core_of(lab.bob).run(send("POST", "/v1/jobs", {"kind": "command", "argv": ["true"], "data": [claim]}))
+    assert ask("guessed") == before[0], "nor does a job that gives its own files that name and version"
+    assert json.loads(get(lab.bob, "/v1/data/guessed@2"))["user"] == "bob"

@@ -17,7 +17,7 @@ from depalma.model import JobSpec, Payload
 from depalma.model.data.attachments import Attached, Table
 from depalma.model.data.digests import is_chunked
 from depalma.model.data.each_file import giver_of
-from depalma.model.jobs import data_versions_of
+from depalma.model.jobs import DataVersion, data_versions_of
 
 #: Tasks that are scanned before other work of the event loop gets a turn.
 _AT_ONCE = 1_000
@@ -301,12 +301,21 @@ class ReferencedBlobs:
         return found
 
 
+def _is_handed_over(spec: JobSpec) -> bool:
+    return spec.graph is not None and spec.kind == "command"
+
+
+def gives_to_readers(spec: JobSpec, data: DataVersion) -> bool:
+    """Returns whether a job's readers get this version that it uses. Others' data is not its user's to pass on."""
+    return _is_handed_over(spec) and data.user == spec.user
+
+
 def _given_to_readers(spec: JobSpec) -> set[str]:
     """Returns the uploads that the readers of a graph's step may read, so that they can write the graph themselves."""
-    if spec.graph is None or spec.kind != "command":
+    if not _is_handed_over(spec):
         return set()
     own = spec.each_file.tree if spec.each_file and not (spec.each_file.data or giver_of(spec)) else None
-    data = (one.tree for one in data_versions_of(spec) if one.user == spec.user)  # Others' are not theirs to pass on.
+    data = (one.tree for one in data_versions_of(spec) if gives_to_readers(spec, one))
     return {payload.digest for payload in (spec.inputs, spec.stdin, spec.arguments, own, *data) if payload}
 
 

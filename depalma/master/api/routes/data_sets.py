@@ -9,7 +9,7 @@ from msgspec.structs import asdict, replace
 from depalma.common.blob_files.errors import BadBlob
 from depalma.master.api.caller import Caller
 from depalma.master.api.context import Api, now
-from depalma.master.api.data_versions import stored_version
+from depalma.master.api.data_versions import is_version, readable_versions, stored_version
 from depalma.master.api.job_data import check_reader, find_data_set
 from depalma.master.api.long_responses import within_one_poll
 from depalma.master.api.permissions import check_job, refusal
@@ -177,8 +177,9 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
         await _check_can_add(api, name, force=force)
     name, has_version, version = name.partition("@")
     data_set = await stored_version(api, name, version) if has_version else find_data_set(api.state, name)
+    may_read = has_version or api.caller.reads_data(data_set.user, data_set.readers)
     # The readers of a graph get the versions that it has used.
-    if api.caller.role != "user" or not await api.services.blobs.readers.may_read(api.caller, data_set.tree.digest):
+    if not (may_read or any(is_version(data_set, one) for one in await readable_versions(api, name))):
         check_reader(api, data_set)
     return api.reply(request, replace(_view(api, data_set), tree=data_set.tree))
 
