@@ -99,9 +99,9 @@ async def _admit_keeping(api: RequestContext, command: AnyLogCommand) -> None:
         return
     kept = await in_slices(kept_jobs(api.state)) + newly_kept
     # A new job stores little so far, but keeps the jobs that it reads. No quota refuses what a task submits.
-    added: defaultdict[str, set[int]] = defaultdict(set)  # by user
+    added: defaultdict[str, list[JobSpec]] = defaultdict(list)  # by user
     for spec in filter(jobs_read_by, new_specs) if api.caller.kind != "task" else ():
-        added[api.caller.submits_as(spec.user)] |= jobs_read_by(spec)
+        added[api.caller.submits_as(spec.user)].append(spec)
     try:
         await _check_memory(api, kept, new_specs, added_tasks)
         for user in sorted({job.spec.user for job in newly_kept} | added.keys()):
@@ -128,14 +128,17 @@ def _held_steps(specs: Sequence[JobSpec]) -> list[JobSpec]:
     return [specs[place] for place in held]
 
 
-async def _with_sources(api: RequestContext, kept: list[Job], read: set[int]) -> set[int]:
-    """Returns the ids of the jobs that stay for the sake of the kept ones, and of new ones that read these jobs."""
-    return set(await in_slices(held_by(api.state.jobs, [*kept, *filter(None, map(api.state.jobs.get, read))])))
+async def _with_sources(api: RequestContext, kept: list[Job], new_specs: Sequence[JobSpec]) -> set[int]:
+    """Returns the ids of the jobs that stay for the sake of the kept ones, and of new ones with these specs."""
+    jobs = api.state.jobs
+    read = {(job, api.caller.submits_as(spec.user)) for spec in new_specs for job in jobs_read_by(spec)}
+    own = [jobs[job] for job, user in read if job in jobs and jobs[job].spec.user == user]
+    return {job for job, _ in read}.union(await in_slices(held_by(jobs, kept + own)))
 
 
 async def _check_memory(api: RequestContext, kept: list[Job], new_specs: Sequence[JobSpec], added_tasks: int) -> None:
     """Refuses to keep more jobs or tasks than the masters' memory allows. The sources of kept jobs count too."""
-    ids = await _with_sources(api, kept, set[int]().union(*map(jobs_read_by, new_specs)))
+    ids = await _with_sources(api, kept, new_specs)
     held = list(filter(None, map(api.state.jobs.get, ids)))
     jobs = len(held) + len(new_specs)
     tasks = sum(job.total for job in held) + sum(spec.count for spec in new_specs) + added_tasks

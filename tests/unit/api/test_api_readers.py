@@ -152,3 +152,13 @@ async def test_without_users_tasks_read_all_jobs(bench) -> None:
     assert await reads(friends, task)
     await friends("shared", "POST /v1/users", {"name": "ann"}, 201)
     assert not await reads(friends, task)
+
+
+async def test_the_removal_of_a_job_names_the_kept_jobs_of_other_users(lab: Lab) -> None:
+    source = await lab.submit("ann", readers=["bob"])
+    kept = await lab.submit("bob", keep=True, after=[{"job": source.id, "when": "any", "files": "."}])
+    await lab("ada", "POST /v1/jobs/cancel", {"jobs": [kept.id, source.id]})
+    assert f"job {kept.id} of bob is kept" in str((await lab("ann", f"GET /v1/jobs/{source.id}"))["lifetimes"])
+    preview = await lab("ann", "POST /v1/jobs/remove?dry_run=1", {"jobs": [source.id]})
+    assert f"The kept job {kept.id} of bob was made from job {source.id}" in str(preview["loses"])
+    assert (await lab("ann", "POST /v1/jobs/remove", {"jobs": [source.id]}))["removed"] == [source.id]

@@ -10,6 +10,7 @@ from depalma.master.api.views.lifetimes import lifetimes_of
 from depalma.master.jobarchive import record
 from depalma.master.leader.job_outputs import files_of, left_on_host
 from depalma.master.state import commands as c
+from depalma.master.state.handlers.submissions import removal_problem
 from depalma.master.state.queries import lasting_jobs
 from depalma.master.state.queries.lasting_jobs import DAY_S, HistoryRule, due_jobs, ended_jobs, old_results
 from depalma.master.state.snapshot import codec
@@ -198,6 +199,33 @@ def test_a_kept_job_holds_all_jobs_behind_it_until_it_is_unkept_or_removed(bench
     bench.ok(setting(bench, chain[-1], keep=True))
     bench.ok(c.RemoveJobs("", (chain[-1],), bench.tick()))
     assert set(chain) <= set(due(bench, 365, results_last=False))
+
+
+def test_keeping_passes_only_through_jobs_of_the_same_user(bench):
+    chain = []
+    for user in ("bob", "ann", "ann", "bob", "bob"):
+        chain.append(run(bench, model=True, user=user, after=taking(chain[-1]) if chain else ()))
+    bench.ok(setting(bench, chain[-1], keep=True))
+    assert due(bench, 365, results_last=False) == chain[:2]
+    assert f"job {chain[-1]} of bob is kept" in lifetimes(bench, chain[2])[0].how_long
+    run(bench, model=True, user="ann", keep=True, after=taking(run(bench, user="ann", after=taking(chain[2]))))
+    assert due(bench, 365, results_last=False) == [], "Bob's job is nearer, but Ann's holds more"
+
+
+def test_a_job_that_a_kept_one_of_its_user_needs_goes_only_with_that(bench):
+    def removal(*jobs):
+        return c.RemoveJobs("", jobs, bench.tick())
+
+    first = run(bench, model=True)
+    second = run(bench, model=True, keep=True, after=taking(first))
+    run(bench, model=True, user="another", keep=True, after=taking(first))
+    third = run(bench, model=True, keep=True, after=taking(second))
+    assert f"depalmactl set {second} --no-keep" in bench.refused(removal(first)).message
+    assert f"depalmactl set {third} --no-keep" in bench.refused(removal(first, second)).message
+    bench.state.log_release = 7
+    assert at_once(removal_problem(bench.state, [first])) is None, "an old log replays as it was"
+    bench.state.log_release = bench.twin.state.log_release
+    assert bench.ok(removal(first, second, third)) == (first, second, third)
 
 
 def test_an_old_log_forgets_the_sources_of_a_kept_jobs_sources_as_it_did(bench):

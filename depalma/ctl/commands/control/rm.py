@@ -41,8 +41,8 @@ def rm(session: CliSession, jobs: tuple[list[tuple[str, bool]], ...], yes: bool)
     """Free the files, results and checkpoints of ended jobs.
 
     Their inputs go too, so they cannot be retried or copied. Their records and what they printed stay. A range or a
-    graph's name spares kept jobs and those that they have read; to remove such a job, name it. If any other job has not
-    ended, or an unfinished job needs it, nothing is removed. `usage --users` lists the largest jobs.
+    graph's name spares kept jobs and the jobs behind them. Nothing is removed if any other job has not ended, or is
+    needed by an unfinished job or by a kept one of its user that stays. `usage --users` lists the largest jobs.
     """
     given = [(int(job), is_named) for argument in jobs for job, is_named in argument]
     named = [job for job, is_named in given if is_named]
@@ -54,7 +54,7 @@ def remove(session: CliSession, named: list[int], selected: list[int], *, yes: b
     done = confirmed(session, lambda: job_control.remove(named, selected), "Delete them for good?", yes=yes)
     if spared := done.get("spared", []):
         why = "since a job with --keep stays with all that it has read"
-        said = f"spared {_listed_jobs(spared)}, {why}; to remove one, name it: depalmactl rm JOB"
+        said = f"spared {_listed_jobs(spared)}, {why}; name the kept job to remove it: depalmactl rm JOB"
         if set(spared) == {*named, *selected}:
             raise Failure(said, exit_code=REFUSED, code="forbidden")
         session.warn(said)

@@ -16,7 +16,7 @@ from depalma.master.api.route import Mode, Permission, Route
 from depalma.master.api.routes.job_listing import MAX_PAGE
 from depalma.master.state.commands import RemoveJobs
 from depalma.master.state.handlers.submissions import removal_problem
-from depalma.master.state.queries.lasting_jobs import kept_with_sources
+from depalma.master.state.queries.lasting_jobs import holder_text, kept_readers, kept_with_sources
 from depalma.master.state.snapshot.new_cluster import was_submitted
 from depalma.master.state.steps import listed
 from depalma.model.api.previews import Preview
@@ -25,7 +25,7 @@ from depalma.model.text.amounts import size_text
 
 
 class JobsToRemove(Struct, frozen=True, forbid_unknown_fields=True):
-    jobs: tuple[int, ...] = ()  #: named one by one, and so removed even if they are kept
+    jobs: tuple[int, ...] = ()  #: named one by one, and so removed even if they have `--keep`
     unless_kept: tuple[int, ...] = ()  #: further jobs, of a range or a search; kept ones and their sources are spared
     by: str = ""
     dry_run: bool = False  #: only say what would be freed
@@ -74,10 +74,16 @@ async def _preview(api: Api, wanted: JobsToRemove, planned: JobsRemoved) -> Prev
     loses = [f"{subject(group)} will lose all inputs, files, results and checkpoints." for group in groups]
     if planned.kept:
         loses.append(f"--keep was meant to protect {ids_named(planned.kept)}.")
+    holders, lost = await in_slices(kept_readers(api.state, without=set(planned.removed))), dict[str, list[int]]()
+    for job in filter(None, map(api.state.jobs.get, planned.kept)):
+        for holder in holders.get(job.id, ()):
+            lost.setdefault(holder_text(holder, job), []).append(job.id)
+    for keeper, jobs in lost.items():
+        loses.append(f"The kept {keeper} was made from {ids_named(jobs)}, and can then no longer be computed again.")
     left = {*wanted.jobs, *wanted.unless_kept}.difference(planned.removed)
     obstacles = dict.fromkeys(sorted(left), "it has no files any more")
-    obstacles |= dict.fromkeys(planned.spared, "it is kept, or behind a kept job; only its name removes such a job")
-    will_not, digest = refusals("removed", obstacles), digest_of(planned.removed, planned.kept)
+    obstacles |= dict.fromkeys(planned.spared, "it is kept, or behind a kept job")
+    will_not, digest = refusals("removed", obstacles), digest_of(planned.removed, planned.kept, lost)
     return Preview(will=will, loses=loses, will_not=will_not, jobs=[*planned.removed], digest=digest)
 
 

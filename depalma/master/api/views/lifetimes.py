@@ -21,6 +21,7 @@ from depalma.master.state.queries.lasting_jobs import (
     ended_among,
     has_checkpoint,
     has_outputs,
+    holder_text,
     stores_left_files,
     unstored_files,
 )
@@ -102,9 +103,9 @@ def _stays_while_room(job: Job, ended: EndedJobs) -> bool:
 def _in_store(job: Job, ended: EndedJobs, old_at: float, now: float) -> str:
     """Returns the words for how long a job's data stays in the store. `old_at` is when `history_days` runs out."""
     if keeper := ended.kept_by.get(job.id):
-        if keeper == job.id:
+        if keeper.id == job.id:
             return "until you remove the job (--keep)"
-        return f"for as long as job {keeper} is kept, which was made from it"
+        return f"for as long as {holder_text(keeper, job)} is kept, which was made from it"
     if _stays_while_room(job, ended):
         how_long = "while the store has room" if old_at < now else f"until {_day(old_at)}, then while there is room"
     else:

@@ -35,7 +35,14 @@ from depalma.master.state.handlers.validation import (
     text_problem,
 )
 from depalma.master.state.jobs import Job
-from depalma.master.state.queries.lasting_jobs import exempt_jobs, kept_with_sources, stores_left_files
+from depalma.master.state.queries.lasting_jobs import (
+    exempt_jobs,
+    held_by,
+    holder_text,
+    kept_jobs,
+    kept_with_sources,
+    stores_left_files,
+)
 from depalma.master.state.queue.dependencies import begin, jobs_after_problem, pass_on_tasks, settle, settle_in_steps
 from depalma.master.state.queue.sources import add_sources, forget_waiters, needed_jobs, sources_problem
 from depalma.master.state.steps import Steps
@@ -261,8 +268,13 @@ def remove_jobs(state: ClusterState, command: RemoveJobs) -> Steps[Applied | Log
 
 
 def removal_problem(state: ClusterState, jobs: Collection[int]) -> Steps[LogCommandRejected | None]:
-    """Refuses jobs that are unknown, have not ended, or have results or files that an unfinished job takes."""
-    needed = yield from needed_jobs(state)
+    """Refuses jobs that are unknown, have not ended, or have results or files that an unfinished job takes.
+
+    So it does with those that a kept job of the same user holds, unless that is among them.
+    """
+    needed, going = (yield from needed_jobs(state)), set(jobs)
+    kept = [] if state.replays_before(8) else (yield from kept_jobs(state))  # Old rule: they protect no named job.
+    holders = yield from held_by(state.jobs, [job for job in kept if job.id not in going])
     for job_id in jobs:
         job = state.jobs.get(job_id)
         if job is None:
@@ -270,7 +282,11 @@ def removal_problem(state: ClusterState, jobs: Collection[int]) -> Steps[LogComm
         if not job.is_final:
             return LogCommandRejected("not_finished", f"job {job_id} has not ended; wait for it, or cancel it first")
         if job_id in needed and not job.removed:
-            why = f"job {needed[job_id]} has not ended, and needs the files or results of job {job_id}"
+            reader = holder_text(state.jobs[needed[job_id]], job)
+            why = f"{reader} has not ended, and needs the files or results of job {job_id}"
             return LogCommandRejected("job_needed", f"{why}; wait for it, or have its user cancel it")
+        if (holder := holders.get(job_id)) and holder.spec.user == job.spec.user and not job.removed:
+            why = f"job {holder.id} is kept, and was made from job {job_id}; remove both"
+            return LogCommandRejected("job_needed", f"{why}, or first run: depalmactl set {holder.id} --no-keep")
         yield
     return None

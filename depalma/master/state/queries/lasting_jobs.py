@@ -38,7 +38,7 @@ class EndedJobs:
     jobs: list[Job] = field(default_factory=list)  #: the oldest first
     #: By job, the time from which its age counts: its end, or that of the last job with results that has read it.
     since: dict[int, float] = field(default_factory=dict)
-    kept_by: dict[int, int] = field(default_factory=dict)  #: by job, the nearest kept job that was made from it
+    kept_by: dict[int, Job] = field(default_factory=dict)  #: by job, a kept job that holds it
     lasting: set[int] = field(default_factory=set)  #: the jobs that age alone does not remove
     with_files: set[int] = field(default_factory=set)  #: those of them that last for outputs or a checkpoint
 
@@ -115,40 +115,49 @@ def kept_jobs(state: ClusterState) -> Steps[list[Job]]:
     return kept
 
 
-def held_by(jobs: Mapping[int, Job], holders: Iterable[Job]) -> Steps[dict[int, int]]:
+def held_by(jobs: Mapping[int, Job], holders: Iterable[Job]) -> Steps[dict[int, Job]]:
     """Returns by id these jobs, the jobs whose files or results they took, the sources of those, and so on.
 
-    Each has the id of the nearest of the `holders`.
+    The search does not pass through another user's job, whose sources the holder's user may never have been let read.
+    Each job has the nearest of the `holders`, and one of its own user if there is any.
     """
-    found = {job.id: job.id for job in holders}
-    unread = deque(found)
+    found = {job.id: job for job in holders}
+    unread, passed = deque(found), set(found)
     while unread:
         if job := jobs.get(unread.popleft()):
-            for source in sorted(one for one in jobs_read_by(job.spec) if one not in found):
-                found[source] = found[job.id]
-                unread.append(source)
+            for source in sorted(one for one in jobs_read_by(job.spec) if one not in passed):
+                if source in jobs and jobs[source].spec.user == job.spec.user:
+                    found[source] = found[job.id]
+                    passed.add(source)
+                    unread.append(source)
+                found.setdefault(source, found[job.id])
         yield
     return found
 
 
+def holder_text(holder: Job, held: Job) -> str:
+    """Names a job that needs another, with its user if that differs."""
+    return f"job {holder.id}" + f" of {holder.spec.user or 'no user'}" * (holder.spec.user != held.spec.user)
+
+
 def kept_with_sources(state: ClusterState) -> Steps[set[int]]:
-    """Returns the ids of the jobs with `--keep`, and of all jobs behind them."""
+    """Returns the ids of the jobs with `--keep`, and of the jobs that they hold."""
     kept = yield from kept_jobs(state)
     if state.replays_before(8):  # Old rule: a kept job holds the jobs that it has read, but not their sources.
         return {job.id for job in kept}.union(*(jobs_read_by(job.spec) for job in kept))
     return set((yield from held_by(state.jobs, kept)))
 
 
-def kept_readers(state: ClusterState) -> Steps[dict[int, list[Job]]]:
+def kept_readers(state: ClusterState, without: Collection[int] = ()) -> Steps[dict[int, list[Job]]]:
     """Returns by the id of each job that is held the kept jobs that hold it. Of those with equal quotas, it has one."""
     alike: dict[object, list[Job]] = {}
     for job in (yield from kept_jobs(state)):
-        alike.setdefault((job.spec.user, job.spec.tags, job.spec.group), []).append(job)
+        if job.id not in without:
+            alike.setdefault((job.spec.user, job.spec.tags, job.spec.group), []).append(job)
     readers: dict[int, list[Job]] = {}
     for kept in alike.values():
-        by_id = {job.id: job for job in kept}
         for source, holder in (yield from held_by(state.jobs, kept)).items():
-            readers.setdefault(source, []).append(by_id[holder])
+            readers.setdefault(source, []).append(holder)
     return readers
 
 
