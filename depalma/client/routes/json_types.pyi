@@ -1123,6 +1123,7 @@ class MomentJson(TypedDict, total=False):
 class NamedJobJson(TypedDict, total=False):
     job: int
     is_graph: bool
+    hides_graph: bool
 
 class NewTokenJson(TypedDict, total=False):
     name: str

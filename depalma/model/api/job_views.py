@@ -253,6 +253,7 @@ class WhyWaiting(Struct, frozen=True, kw_only=True):
 class NamedJob(Struct, frozen=True):
     job: int  #: of a graph, the first
     is_graph: bool = False  #: `GET /v1/jobs?all=1&graph=JOB` then lists its jobs
+    hides_graph: bool = False  #: the job is one of several steps of a graph that has the same name
 
 
 class QueuePage(Struct, frozen=True):

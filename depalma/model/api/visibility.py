@@ -163,7 +163,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         "starts_about forecast outages verdict never_starts in_the_way refusal reuses causes",
         readers="warnings",
     ),
-    NamedJob: _seen_by(everybody="job is_graph"),
+    NamedJob: _seen_by(everybody="job is_graph hides_graph"),
     Obstacle: _seen_by(everybody="id text count hosts"),
     HostObstacle: _seen_by(everybody="name detail"),
     EventView: _seen_by(everybody="index at kind job task host detail", readers="failure"),
