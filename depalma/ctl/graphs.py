@@ -17,6 +17,12 @@ from depalma.model.task_states import FINAL_STATES
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson
 
+
+def _reason(job: JobViewJson) -> str | None:
+    reasons = ("files removed" if job["removed"] else "", "" if job["state"] == "succeeded" else remark(job))
+    return "; ".join(filter(None, reasons)) or None
+
+
 _COLUMNS: Sequence[Column[JobViewJson]] = (
     Column("JOB", lambda job: job["id"], right=True),
     Column("STEP", step_of),
@@ -26,7 +32,7 @@ _COLUMNS: Sequence[Column[JobViewJson]] = (
     Column("REUSED", lambda job: job["tasks"]["reused"], right=True),
     Column("FAILED", lambda job: job["tasks"]["failed"] + job["tasks"]["lost"], right=True),
     Column("TIME", running_time, right=True),
-    Column("REASON", lambda job: None if job["state"] == "succeeded" else remark(job), cut=True),
+    Column("REASON", _reason, cut=True),
 )
 
 
@@ -35,7 +41,7 @@ def place_of(job: JobViewJson) -> str:
     if not (graph := job["graph"]):
         return ""
     values = "".join(f", {name}={value}" for name, value in graph["parameters"].items())
-    name = f"{graph['name']}, " if graph["name"] else ""
+    name = f"graph:{graph['name']}, " if graph["name"] else ""
     return f"{name}step {graph['step']}{values}; see: depalmactl show graph:{graph['first_job']}"
 
 

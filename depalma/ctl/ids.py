@@ -72,7 +72,7 @@ class JobType(AnyType):
         parts = value.text.split(",") if self.is_list else [value.text]
         numbers = []
         for part in map(str.strip, parts):
-            steps = session.run(find_graph(part)) if self.is_list or self.takes_graph else None
+            steps = session.run(find_graph(part, session.narrate)) if self.is_list or self.takes_graph else None
             if steps is None:
                 numbers.append(_as_number(session, part))
                 continue

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 from msgspec.structs import asdict, replace
@@ -23,6 +23,9 @@ from depalma.model.submission.job_names import GRAPH_PREFIX, is_job_name
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson, NamedJobJson
+
+#: Gets a sentence if a name means a step although its graph has that name too.
+_Tell = Callable[[str], None] | None
 
 
 def _named(text: str) -> ApiCall[NamedJobJson]:
@@ -45,10 +48,16 @@ def _steps(first_job: int) -> ApiCall[list[JobViewJson]]:
     return (yield from job_routes.job_list({"graph": first_job, "all": 1}))["jobs"][::-1]
 
 
-def find_graph(text: str) -> ApiCall[list[JobViewJson] | None]:
+def _steps_if_graph(text: str, found: NamedJobJson, tell: _Tell) -> ApiCall[list[JobViewJson] | None]:
+    if tell and found["hides_graph"]:
+        tell(f"{text} is only the step of that name (job {found['job']}); {GRAPH_PREFIX}{text} means all steps")
+    return (yield from _steps(found["job"])) if found["is_graph"] else None
+
+
+def find_graph(text: str, tell: _Tell = None) -> ApiCall[list[JobViewJson] | None]:
     """Returns the jobs of the graph that a text stands for; None if it stands for none."""
     found = (yield from newest_named(text)) if is_job_name(text) else None
-    return (yield from _steps(found["job"])) if found and found["is_graph"] else None
+    return (yield from _steps_if_graph(text, found, tell)) if found else None
 
 
 def find_steps(graph: str) -> ApiCall[dict[str, int]]:
@@ -68,12 +77,13 @@ def find_job(text: str) -> ApiCall[int]:
     return int(text) if text.isdecimal() else (yield from _one_job(text, (yield from _named(text))))
 
 
-def find_jobs(text: str, action: Action = "read") -> ApiCall[list[int]]:
+def find_jobs(text: str, action: Action = "read", tell: _Tell = None) -> ApiCall[list[int]]:
     """Returns the id of a job as `find_job` does, or the ids of a graph. Errors: Rejected."""
     if text.isdecimal():
         return [int(text)]
     found = yield from _named(text)
-    return chosen_for(action, (yield from _steps(found["job"]))) if found["is_graph"] else [found["job"]]
+    steps = yield from _steps_if_graph(text, found, tell)
+    return [found["job"]] if steps is None else chosen_for(action, steps)
 
 
 def find_task(text: str) -> ApiCall[tuple[int, int | None]]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 import msgspec
@@ -69,6 +69,17 @@ def split_dependencies(name: str, options: dict[str, Any]) -> tuple[list[Named],
             dependencies.append(Named(normalised(source.job), files=source.directory))
     options.setdefault("name", name)
     return dependencies, options
+
+
+def has_step(graph: str, jobs: Iterable[PreparedJob]) -> bool:
+    """Returns whether one of the jobs has the graph's name, which then means that job."""
+    return bool(graph) and any(normalised(job.spec.name) == normalised(graph) for job in jobs)
+
+
+def check_chosen_name(graph: str, steps: Iterable[Step]) -> None:
+    """Refuses a name for a graph that would mean one of its steps. Errors: GraphError."""
+    if has_step(graph, (job for job, _ in steps)):
+        raise GraphError(f"{graph} is the name of both the graph and a step; rename one of them")
 
 
 def resolved(prepared_jobs: Mapping[str, Step], graph: str = "") -> dict[str, PreparedJob]:

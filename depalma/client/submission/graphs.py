@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
 from typing import Any, Unpack
 
 import msgspec
@@ -14,7 +15,14 @@ from depalma.client.functions import Function
 from depalma.client.jobs.handles import JobHandle
 from depalma.client.results.job_results import JobResults
 from depalma.client.submission import map_jobs, specs, submitting
-from depalma.client.submission.graph_dependencies import GraphError, Named, Step, resolved, split_dependencies
+from depalma.client.submission.graph_dependencies import (
+    GraphError,
+    Named,
+    Step,
+    check_chosen_name,
+    resolved,
+    split_dependencies,
+)
 from depalma.client.submission.specs import JobOptions, PreparedJob
 from depalma.model.data.submit_directory import needs_other_directory
 from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS
@@ -28,6 +36,7 @@ class JobGraph:
     def __init__(self, name: str = "") -> None:
         self.name = name  #: stands for all its jobs once they are submitted
         self._jobs: dict[str, Step] = {}
+        self._file_name = ""  #: a step may have this name too, since nobody has chosen it for the graph
 
     def load(
         self, path: str | os.PathLike[str], /, parameters: Mapping[str, object] = {}, **options: Unpack[JobOptions]
@@ -40,7 +49,8 @@ class JobGraph:
 
         given = {key: value for key, value in specs.rereadable(options).items() if value is not None}
         name, steps = read_graph(path, parameters, given)
-        self.name = self.name or name
+        if not self.name:
+            self.name, self._file_name = name, Path(path).stem
         return [self._add(key, *step) for key, step in steps.items()]
 
     def command(
@@ -82,6 +92,8 @@ class JobGraph:
             raise GraphError(f"{name}: there are two jobs of this name")
         if len(self._jobs) >= MAX_GRAPH:
             raise GraphError(TOO_MANY_JOBS)
+        if self.name != self._file_name:
+            check_chosen_name(self.name, [(prepared, dependencies)])
         self._jobs[name] = prepared, dependencies
         return name
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping
 from typing import Any
 
@@ -12,7 +13,7 @@ from depalma.client.jobs.named_jobs import spare_sources
 from depalma.client.project.client_projects import ClientProjects
 from depalma.client.project.request import PROJECT_KEYS
 from depalma.client.routes import submissions
-from depalma.client.submission.graph_dependencies import GraphError, resolved
+from depalma.client.submission.graph_dependencies import GraphError, has_step, resolved
 from depalma.client.submission.graph_files import read_graph
 from depalma.client.submission.graphs import placed
 from depalma.client.submission.specs import PreparedJob
@@ -26,6 +27,7 @@ from depalma.ctl.spec.option_layers import combined, defaults_of
 from depalma.ctl.spec.post_job import warn_of_unknown_places
 from depalma.ctl.spec.project_options import given_options, project_errors
 from depalma.model.jobs import JobSpec
+from depalma.model.submission.job_names import is_job_name
 
 
 def submit_file(
@@ -34,7 +36,8 @@ def submit_file(
     """Submits the jobs of the file, all or none, and prints their ids in its order; or says which would run."""
     if words or ctx.params["like"]:
         raise click.UsageError("with -f the commands stand in the file, so give no command and no --like", ctx)
-    specs = _specs(session, _read(ctx, session, path))
+    graph, steps = _read(ctx, session, path)
+    specs = _specs(session, steps)
     warn_of_unknown_places(session, list(specs.values()))
     if dry_run:
         show_graph_trial(session, session.post_with_uploads(submissions.graph_trial, {"jobs": list(specs.values())}))
@@ -49,7 +52,10 @@ def submit_file(
     if not session.structured:
         show_ids(session, ids)
         listed = ", ".join(f"{name} {job}" for name, job in zip(specs, ids, strict=True))
-        session.narrate(f"submitted {count(len(ids), 'job')}: {listed}; see: depalmactl show graph:{ids[0]}")
+        see = f"see: depalmactl show graph:{ids[0]}"
+        if len(ids) > 1 and is_job_name(graph) and has_step(graph, steps.values()):
+            see = clean(f"{graph} means only that step; for all, see: depalmactl show {shlex.quote(f'graph:{graph}')}")
+        session.narrate(f"submitted {count(len(ids), 'job')}: {listed}; {see}")
     elif not wait:
         jobs = [{"name": name, "id": job} for name, job in zip(specs, ids, strict=True)]
         show_value(session, {"jobs": jobs}, [], key="jobs")
@@ -60,8 +66,8 @@ def submit_file(
         wait_and_exit(session, ids)
 
 
-def _read(ctx: click.Context, session: CliSession, path: str) -> dict[str, PreparedJob]:
-    """Returns the jobs of the file by name, with the parameters and options beside it. Errors: click.UsageError."""
+def _read(ctx: click.Context, session: CliSession, path: str) -> tuple[str, dict[str, PreparedJob]]:
+    """Returns the graph's name and its jobs, with the parameters and options beside it. Errors: click.UsageError."""
     parameters = {}
     for text in ctx.params["parameters"]:
         name, has_value, parameters[name] = text.partition("=")
@@ -76,7 +82,7 @@ def _read(ctx: click.Context, session: CliSession, path: str) -> dict[str, Prepa
         typed["stdin"] = read_stdin("-")
     try:
         name, steps = read_graph(path, parameters, typed, both)
-        return resolved(steps, name)
+        return name, resolved(steps, name)
     except GraphError as error:
         raise click.UsageError(f"{path}: {str(error).removeprefix(f'{path}: ')}", ctx) from error
 

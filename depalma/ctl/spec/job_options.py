@@ -42,7 +42,8 @@ def keywords_of(session: CliSession, options: Mapping[str, Any]) -> dict[str, An
         from depalma.client.jobs.named_jobs import find_jobs
 
         named = [one for listed in given[name] for one in listed]
-        given[name] = [f"{job}:{when}" for text, when in named for job in session.run(find_jobs(text))]
+        found = [(session.run(find_jobs(text, tell=session.narrate)), when) for text, when in named]
+        given[name] = [f"{job}:{when}" for jobs, when in found for job in jobs]
     given["inputs"], jobs = split_inputs(given.get("inputs"))
     for job, directory in jobs:
         if not is_job_or_task(job):

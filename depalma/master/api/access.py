@@ -11,7 +11,7 @@ because tokens also expire by the clock. Writes are never cancelled, as that wou
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 
 from aiohttp import web
 from msgspec import Struct
@@ -25,7 +25,7 @@ from depalma.master.api.problems import Problem
 from depalma.master.api.route_permissions import Permission
 from depalma.master.api.services import Services
 from depalma.master.state.jobs import Job
-from depalma.master.state.queries.job_matches import parent_task
+from depalma.master.state.queries.job_matches import JobQuery
 from depalma.model.submission.job_names import is_job_name
 from depalma.model.text.names import spellings
 
@@ -65,6 +65,23 @@ def own_jobs_test() -> Callable[[Job], bool]:
     # A task's name is empty if its job has no user, and so is `submitted_by` in all jobs of the shared token.
     submitters = set(users) - {""}
     return lambda job: job.spec.user in users or job.submitted_by in submitters or job.login in logins
+
+
+def parents_in_order(task: str) -> Iterable[str | None]:
+    """Returns where a name is looked for, as values of `JobQuery.parent`; the first with a match wins.
+
+    These are the jobs that the calling `task` has submitted, those that no task has, and all. A token names only the
+    task's job, which stands in if the request does not give the task.
+    """
+    return dict.fromkeys((task or str(CALLER.get().job or ""), "", None))
+
+
+def name_queries(task: str) -> list[JobQuery]:
+    """Returns the jobs among which the newest of a name is looked for, in order.
+
+    Jobs of other users do not count, or anybody could redirect a command by submitting a job of the same name.
+    """
+    return [JobQuery(user=next(iter(own_names()), None), parent=parent) for parent in parents_in_order(task)]
 
 
 class Access:
@@ -168,28 +185,17 @@ class Access:
         What a task has submitted counts only for that `task`, and comes first there.
         """
         is_own = own_jobs_test() if own_names() and CALLER.get().role != "viewer" else None
-        return self._nearest(is_own, task, or_of_other_tasks=False)
+        return self._newest(is_own, (JobQuery(parent=one) for one in parents_in_order(task) if one is not None))
 
     def job_named(self, name: str) -> Job | None:
-        """Returns the caller's newest job of that name; anybody's for a caller without a name."""
-        users, names = own_names(), spellings(name)
-        return self._nearest(
-            lambda job: job.spec.name in names and (not users or job.spec.user in users), "", or_of_other_tasks=True
-        )
+        """Returns the caller's newest job of that name in the state; anybody's for a caller without a name."""
+        names = spellings(name)
+        return self._newest(lambda job: job.spec.name in names, name_queries(""))
 
-    def _nearest(self, fits: Callable[[Job], bool] | None, task: str, *, or_of_other_tasks: bool) -> Job | None:
-        """Returns the newest job that fits among those that the calling task has submitted, or else no task has."""
-        own_job, of_no_task, of_other_task = CALLER.get().job, None, None
-        for job in filter(fits, reversed(self._services.machine.state.jobs.values())):
-            if (parent := job.spec.parent) is None:
-                of_no_task = of_no_task or job
-                if not (task or own_job):
-                    break
-            elif parent_task(job.spec) == task if task else 0 < parent.job == own_job:  # A token names only the job.
-                return job
-            elif or_of_other_tasks:
-                of_other_task = of_other_task or job
-        return of_no_task or of_other_task
+    def _newest(self, fits: Callable[[Job], bool] | None, queries: Iterable[JobQuery]) -> Job | None:
+        """Returns the newest job that fits, by the first of the queries that has one."""
+        jobs = self._services.machine.state.jobs.values()
+        return next((job for query in queries for job in filter(query.predicate(), filter(fits, reversed(jobs)))), None)
 
     def confirm(self, caller: Caller, token: str) -> None:
         """Checks that a token is still valid, and still has the rights that `caller` had when the request began.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from depalma.master.state.queries.job_matches import WILDCARD, JobQuery, graph_keys, parent_task
+from depalma.master.state.queries.job_matches import WILDCARD, JobQuery, graph_keys, parent_keys
 from depalma.model.jobs import JobSpec
 from depalma.model.text.names import spellings
 
@@ -14,7 +14,7 @@ _OF_GRAPH, _OF_PARENT = "\1graph ", "\1parent "
 
 def hidden_tags(spec: JobSpec) -> tuple[str, ...]:
     """Returns the further rows that a job has in the table of tags."""
-    return (*(_OF_GRAPH + key for key in graph_keys(spec)), *([_OF_PARENT + parent_task(spec)] if spec.parent else ()))
+    return (*(_OF_GRAPH + key for key in graph_keys(spec)), *(_OF_PARENT + key for key in parent_keys(spec)))
 
 
 class SqlCondition(Struct, frozen=True):

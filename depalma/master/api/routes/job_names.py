@@ -8,7 +8,7 @@ import re
 from aiohttp import web
 from msgspec.structs import replace
 
-from depalma.master.api.access import own_names
+from depalma.master.api.access import name_queries
 from depalma.master.api.context import Api
 from depalma.master.api.problems import Problem, shown
 from depalma.master.api.request_parsing import MAX_INTEGER, integer
@@ -46,16 +46,15 @@ async def find(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def _named(api: Api, name: str, task: str, *, wants_graph: bool) -> NamedJob:
-    """Jobs of other users do not count, or anybody could redirect a command by submitting a job of the same name."""
     literal = re.sub(r"[*?[]", r"[\g<0>]", name)  # The filter is a pattern.
-    for parent in dict.fromkeys((task, "", None)) if len(name) <= 4096 else ():
-        own = JobQuery(user=next(iter(own_names()), None), parent=parent)
+    for own in name_queries(task) if len(name) <= 4096 else ():
         job = 0 if wants_graph else (await _newest(api, replace(own, name=literal)))[0]
         _, graph = await _newest(api, replace(own, graph=name))
         if graph is not None and graph.first_job > job:
             return NamedJob(graph.first_job, is_graph=True)
         if job:
-            return NamedJob(job)
+            is_step = graph is not None and job <= graph.last_job and graph.first_job < graph.last_job
+            return NamedJob(job, hides_graph=is_step)
     what = "graph" if wants_graph else "job"
     raise Problem("unknown_job", f"you have no {what} named {shown(name)}; see: depalmactl jobs --me --all")
 

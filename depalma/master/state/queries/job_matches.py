@@ -45,9 +45,9 @@ def graph_keys(spec: JobSpec) -> tuple[str, ...]:
     return (str(spec.graph.first_job), *filter(is_job_name, [spec.graph.name]))
 
 
-def parent_task(spec: JobSpec) -> str:
-    """Returns the id of the task that has submitted a job; empty if none has."""
-    return f"{spec.parent.job}.{spec.parent.task}" if spec.parent else ""
+def parent_keys(spec: JobSpec) -> tuple[str, ...]:
+    """Returns the ids of the task that has submitted a job and of that task's job; nothing if no task has."""
+    return (f"{spec.parent.job}.{spec.parent.task}", str(spec.parent.job)) if spec.parent else ()
 
 
 class JobQuery(Struct, frozen=True, kw_only=True):
@@ -58,7 +58,7 @@ class JobQuery(Struct, frozen=True, kw_only=True):
     user: str | None = None
     name: str | None = None  #: exact, or a pattern with `*`, `?`, `[…]`
     graph: str | None = None  #: its name, or the id of its first job
-    parent: str | None = None  #: the task that has submitted the job, such as `42.7`; empty = no task has
+    parent: str | None = None  #: the task that has submitted the job, such as `42.7`, or its job; empty = none has
     submitted_since: float | None = None
     submitted_before: float | None = None
     ended_since: float | None = None  #: ended then or later, or has not ended yet
@@ -88,7 +88,7 @@ class JobQuery(Struct, frozen=True, kw_only=True):
                 and (users is None or spec.user in users)
                 and has_name(spec.name)
                 and (graphs is None or not graphs.isdisjoint(graph_keys(spec)))
-                and (self.parent is None or parent_task(spec) == self.parent)
+                and (self.parent is None or self.parent in (parent_keys(spec) or ("",)))
                 and (self.submitted_since is None or job.submitted_at >= self.submitted_since)
                 and (self.submitted_before is None or job.submitted_at < self.submitted_before)
                 and (self.ended_since is None or ended is None or ended >= self.ended_since)
