@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from depalma.client.project.request import PROJECT_KEYS, layered
 from depalma.client.submission import map_jobs, submit_directory
-from depalma.client.submission.graph_dependencies import GraphError, Step, split_dependencies
+from depalma.client.submission.graph_dependencies import GraphError, Step, check_chosen_name, split_dependencies
 from depalma.client.submission.graph_entries import JobEntry, with_keywords, with_variables
 from depalma.client.submission.graph_parameters import values_of, with_values
 from depalma.client.submission.job_inputs import split_inputs
@@ -47,6 +47,7 @@ def read_graph(
     try:
         document = yaml_files.load(Path(path), GraphFile, {"jobs": MAX_GRAPH})
         name, steps = steps_of(document, parameters, options, settings)
+        check_chosen_name(name, steps.values())
     except FileNotFoundError as error:
         raise GraphError(f"{path}: {error.strerror}") from error
     except ConfigError as error:
