@@ -16,7 +16,7 @@ from depalma.master.state.commands import RetryJobs
 from depalma.master.state.handlers.job_changes import was_cancelled
 from depalma.master.state.handlers.job_control import lives, retry_problem
 from depalma.master.state.jobs import Job
-from depalma.master.state.queries.dependent_jobs import still_doomed
+from depalma.master.state.queries.dependent_jobs import failed_before, still_doomed
 from depalma.master.state.queue.gangs import failed_members
 from depalma.master.state.queue.sources import needed_jobs
 from depalma.master.state.steps import Steps
@@ -89,6 +89,8 @@ async def with_actions(api: Api, views: list[JobView]) -> list[JobView]:
     # Finding the needed jobs takes 2 µs for each unfinished one, so it is done only if any could need another.
     if removable and any((job.spec.after or job.sources) and not job.is_final for job in state.jobs.values()):
         removable -= (await in_slices(needed_jobs(state))).keys()
+    # A retry of these begins at the jobs whose failures have cancelled them.
+    _, revivable = await in_slices(failed_before(state, list(jobs.values()), of_same_user=True))
 
     def actions(view: JobView) -> tuple[str, ...]:
         can = {"read": caller.is_reader(view.user, view.submitted_by, view.readers)}
@@ -96,6 +98,7 @@ async def with_actions(api: Api, views: list[JobView]) -> list[JobView]:
             can |= {action: not obstacle(state, caller, action, job) for action in DONE}
             can_copy = may_copy(caller, job) and not job.removed
             can |= {
+                "retry": can["retry"] or (job.id in revivable and caller.may_control(job) and not job.removed),
                 "raise_priority": can["set"] and may_raise_priority(caller),
                 "again": can_copy and job.reruns().in_a_copy,
                 "again_task": can_copy,

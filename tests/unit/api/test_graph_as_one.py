@@ -12,9 +12,11 @@ import pytest
 
 from depalma import Rejected
 from depalma.client.connecting.login import login_name
+from depalma.master.leader.reuse.differences import Explainer
 from depalma.master.state.commands import ForgetJobs
+from depalma.master.state.task_states import SUCCEEDED
 from depalma.model.attempts.in_task import AGENT_SOCKET
-from depalma.model.jobs import Parent
+from depalma.model.jobs import GraphStep, Parent
 from tests.unit.api import test_option_paths
 from tests.unit.api.test_option_paths import Lab
 
@@ -66,7 +68,7 @@ async def failed(bench: Any, lab: Lab) -> Any:
 async def test_show_why_and_wait_name_the_step_that_failed(failed: Any, lab: Lab) -> None:
     table = [line.split()[:7] for line in (await ctl(lab, "show fig")).splitlines()]
     assert ["4", "train", "failed", "2", "1", "0", "1"] in table
-    assert "fig, step plot; see: depalmactl show graph:2" in await ctl(lab, "show plot")
+    assert "graph:fig, step plot; see: depalmactl show graph:2" in await ctl(lab, "show plot")
     for name in ("fig", "plot", "check", "graph:last"):
         said = await ctl(lab, f"why {name}")
         assert "step train (job 4) failed" in said.splitlines()[0]
@@ -84,6 +86,40 @@ async def test_retry_goes_to_the_step_that_failed(failed: Any, lab: Lab, name: s
     assert "no step has failed" in await ctl(lab, "retry fig", code=5)
 
 
+async def test_the_jobs_that_a_failure_has_cancelled_offer_a_retry(failed: Any, lab: Lab, bench: Any) -> None:
+    jobs = (await bench.get("/v1/search/jobs?graph=2"))["jobs"]
+    assert sorted(job["id"] for job in jobs if "retry" in job["actions"]) == [PLOT, TRAIN, CHECK]
+    assert "at once" not in await ctl(lab, "set fig --readers all")
+
+
+async def test_a_graph_has_the_name_of_a_step_only_by_its_file(lab: Lab) -> None:
+    steps = "jobs: {fit: {command: x}, eval: {command: x}}"
+    Path("fit.yaml").write_text(steps)
+    Path("named.yaml").write_text(f"name: eval\n{steps}")
+    for words in ("fit.yaml --name fit", "named.yaml"):
+        assert "the name of both the graph and a step" in await ctl(lab, f"submit -f {words}", code=2)
+    with pytest.raises(ValueError, match="both the graph and a step"):
+        lab.client.graph("fit").load("fit.yaml")
+    assert lab.client.graph().load("fit.yaml") == ["fit", "eval"]
+
+    assert "show graph:fit" in await ctl(lab, "submit -f fit.yaml")
+    for line in ("hold fit", "submit --after fit -- x", "cancel -y fit"):
+        assert (await ctl(lab, line)).count("graph:fit means all") == 1
+    assert not lab.master.state.jobs[3].is_final
+    assert "means all" not in await ctl(lab, "hold eval") + await ctl(lab, "cancel -y graph:fit")
+
+
+async def test_a_step_is_compared_with_that_of_the_same_graph_first(lab: Lab, bench: Any) -> None:
+    def submit(graph: str, command: str) -> int:
+        return bench.submit(name="a", reuse=True, argv=(command,), graph=GraphStep(name=graph, step="a"))
+
+    jobs = [lab.master.state.jobs[submit(graph, "x")] for graph in ("own", *["other"] * 6, "own")]
+    for job in jobs[:-1]:
+        job.tally[SUCCEEDED] = 1
+    explainer = Explainer(lab.master.comparer, lab.master.state.jobs, reversed(jobs), jobs[-1])
+    assert [one.job for one in explainer._earlier[:2]] == [jobs[0], jobs[-2]]
+
+
 async def test_a_graph_with_archived_steps(failed: Any, lab: Lab, bench: Any) -> None:
     await archive(bench, RESCUE)
     assert await asyncio.to_thread(lab.client.retry, "fig") == [TRAIN, CHECK, PLOT]
@@ -95,6 +131,7 @@ async def test_a_graph_with_archived_steps(failed: Any, lab: Lab, bench: Any) ->
     await ctl(lab, "set data --keep")
     assert "spared job 3" in await ctl(lab, "rm -y fig")
     assert [job.id for job in failed.values() if job.removed] == [PLOT, TRAIN, CHECK]
+    assert ["removed" in line for line in (await ctl(lab, "show fig")).splitlines()[1:4]] == [True, False, True]
     await ctl(lab, "set data --no-keep")
     await archive(bench, PLOT, DATA, TRAIN, CHECK)
     assert await ids(lab, "fig") == await ids(lab, "graph:4") == [2, 3, 4, 5, 6]
@@ -111,7 +148,7 @@ async def test_a_name_means_the_newest_job_or_graph(lab: Lab) -> None:
     await ctl(lab, "submit --name g --after g -- x")
     assert [one.job for one in lab.newest().after] == [4, 5]
     await ctl(lab, "submit -f g.yaml --user other")
-    await ctl(lab, "submit -f g.yaml --name b")
+    await ctl(lab, f"submit -f {Path('g.yaml').copy('b.yaml')}")
     assert [await ids(lab, name) for name in ("g", "graph:g", "graph:8", "b", "graph:b")] == [
         [6], [4, 5], [7, 8], [10], [9, 10],
     ]  # fmt: skip

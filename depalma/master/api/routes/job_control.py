@@ -260,7 +260,8 @@ async def _outcome(api: Api, action: str, command: _Command, applied: Applied) -
     changed = _running_again(api, command.jobs, applied.value) if action == "retry" else [*applied.value]
     left = filter(None, map(api.state.jobs.get, set(command.jobs).difference(changed)))
     not_done = refusals(DONE[action], (await in_slices(sort_out(api, action, left)))[1])
-    warnings = await in_slices(never_warnings(api.state, changed)) if action in ("set", "retry") else []
+    living = [job.id for job in map(api.state.jobs.get, changed) if job and not job.cancelled]
+    warnings = await in_slices(never_warnings(api.state, living)) if action in ("set", "retry") else []
     retried = function_jobs(api, changed) if action == "retry" else []
     return JobsChanged(changed, warnings, retried, not_done)
 

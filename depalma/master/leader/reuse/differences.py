@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from heapq import nsmallest
 from itertools import islice
 
 from depalma.common.event_loop import Slices
@@ -40,11 +41,15 @@ def _differing_paths(now: Listing, before: Listing) -> list[str]:
     return sorted(path for path in now | before if now.get(path) != before.get(path))
 
 
+def _graph_of(job: Job) -> str | None:
+    return job.spec.graph.name if job.spec.graph else None
+
+
 class Explainer:
     """Explains one job with `reuse`. It compares with the user's last jobs of the same name, which is only a hint."""
 
     def __init__(self, comparer: Comparer, jobs: Mapping[int, Job], earlier: Iterable[Job], job: Job) -> None:
-        """`earlier` has the jobs of the state, the newest first."""
+        """`earlier` has the jobs of the state, the newest first. Those of a graph of the same name are preferred."""
         self._comparer = comparer
         self._jobs = jobs
         self._job = job
@@ -52,7 +57,8 @@ class Explainer:
         who = job.spec.name, job.spec.user, job.submitted_by
         alike = (one for one in earlier if one.spec.reuse and (one.spec.name, one.spec.user, one.submitted_by) == who)
         with_results = (one for one in alike if one.id < job.id and one.tally[SUCCEEDED] and not one.removed)
-        self._earlier = [comparer.given_to(jobs, one) for one in islice(with_results, _EARLIER_JOBS)]
+        nearest = nsmallest(_EARLIER_JOBS, with_results, key=lambda one: _graph_of(one) != _graph_of(job))
+        self._earlier = [comparer.given_to(jobs, one) for one in nearest]
         self._by_identity: dict[int, dict[object, int]] = {}
 
     async def forecast(self, only: int | None = None) -> ReuseForecast:
