@@ -194,6 +194,7 @@ class Columns(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     literal_braces: bool = False  #: only `{}` is replaced
     mixed: tuple[int, ...] = ()  #: the columns, from 0, in which the rows of some group disagree; no task may use them
     appends: bool = True  #: `{}` is appended to a command that has no replacement string
+    has_default_by: bool = False  #: the user has not chosen the `by` of these named columns; it may be a row's number
 
 
 class Script(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
@@ -249,7 +250,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
         Option("--in-scratch", "switch", "files", keyword="in_scratch",
             not_in=("notebook",), help="Run a script in a scratch directory, even if hosts share yours.")] = ""
     env: Annotated[dict[str, str], Option("--env K=V", "texts", "packages",
-        help="Set an environment variable. Without =V, it gets your value. In a map, V may have {}.",
+        help="Set an environment variable. Without =V, it gets your value. In a map, V may have {COLUMN}.",
         seen_by="owner", compared="by_contents", braces="filled")] = {}
     function: Annotated[str, Option(seen_by="readers")] = ""
     function_pickle: Annotated[Payload | None, Option(seen_by="owner")] = None

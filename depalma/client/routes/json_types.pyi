@@ -220,6 +220,7 @@ class ColumnsJson(TypedDict, total=False):
     literal_braces: bool
     mixed: list[int]
     appends: bool
+    has_default_by: bool
 
 class CurrentGpuUseJson(TypedDict, total=False):
     busy_percent: float | None
@@ -1161,6 +1162,7 @@ class OriginRunJson(TypedDict, total=False):
 class OriginStepJson(TypedDict, total=False):
     id: int
     standing: str
+    lack: str
     takes: list[int]
     waited_for: list[int]
     name: str
