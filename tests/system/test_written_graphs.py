@@ -240,6 +240,13 @@ def test_a_written_graph_is_given_the_same_and_so_is_reused_whole(here: User, tm
     assert all(re.search(r"(is|are) reused from job", line) for line in steps), said
 
 
+def test_the_cells_of_a_sheet_are_appended_again(here: User, tmp_path: Path) -> None:
+    here("map", "--wait", "--csv", "samples.csv", "--output", "o", "--", "sh", "-c", 'echo "$@" > o', "-")
+    first = here.result("last", tmp_path / "first")
+    here("origin", "last", "--output", tmp_path / "again")
+    assert here.again(tmp_path / "again", "last") == first
+
+
 def test_a_withheld_value_that_differs_by_task_makes_no_step(here: User, tmp_path: Path) -> None:
     here("map", "--wait", "--csv", "samples.csv", "--env", "S=secret/{sample}", "--output", "o", "echo $S > o")
     said = here("origin", "last", "--output", tmp_path / "less", code=1)

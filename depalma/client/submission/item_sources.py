@@ -182,10 +182,15 @@ def items_of(table: Table, texts: Texts, *, may_have_names: bool = True) -> Item
     check_header(names)
     rows = table.rows
     columns = Columns(count=max(map(len, rows), default=1), names=names, literal_braces=texts.literal_braces)
-    columns = replace(columns, appends=not any(count_places(text, columns) for text in texts.variables))
+    # After a `by` for a sheet, users take `{}` for the name, as in a follower, and would get all cells.
+    names_sheet = bool(texts.by) and len(names) > 1
+    columns = replace(columns, appends=not (names_sheet or any(count_places(one, columns) for one in texts.variables)))
     template = Template(texts.words, columns, is_line=texts.is_line)
     if texts.is_line:
         refuse_own_arguments(texts.words[0])
+    for place in template.places.values() if names_sheet else ():
+        if not place["position"] and place[0] not in ("{#}", "{%}"):
+            raise BadItems(f"{place[0]} would stand for all cells of a row; beside csv and by, name the column")
     if texts.by and not may_have_names:
         raise BadItems("by: the tasks of an open job, of --halt and of a job over several hosts have only numbers")
     if texts.by:

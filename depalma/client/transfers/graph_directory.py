@@ -186,7 +186,8 @@ class _Writer:
         default = default_by(columns, rows, own.paths if own else ()) if is_named else ""
         if default and not by:
             self._doubts.append("its results were in directories with other names than those of the step")
-        keys = {"by": by} if by and (columns.names or by != default) else {}
+        is_chosen = by != default or (columns.names and not columns.has_default_by)
+        keys = {"by": by} if by and is_chosen else {}
         if not columns.names:
             return {"arguments": [list(row) if len(row) > 1 else row[0] for row in rows]} | keys
         sheet = _sheet(columns.names, rows, texts_of(typed_words(spec), {"by": by, "inputs": inputs}))

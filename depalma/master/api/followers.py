@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from graphlib import CycleError, TopologicalSorter
 
@@ -15,7 +16,8 @@ from depalma.master.api.services import RequestContext
 from depalma.master.leader.pairing import NoPartners, Pairer
 from depalma.model.jobs import JobSpec, checkpoint_dependency
 from depalma.model.submission.arrays import indices_of
-from depalma.model.submission.followers import FOLLOWS, as_follower
+from depalma.model.submission.cells import is_map
+from depalma.model.submission.followers import FOLLOWS, as_follower, partners
 from depalma.model.submission.item_names import has_names
 
 
@@ -52,7 +54,7 @@ class Followers:
                 await pairer.tables(job)
             for job in self._specs:
                 await self._check_checkpoints(pairer, job)
-        except NoPartners as error:
+        except (NoPartners, ValueError) as error:
             raise self._refusal(job, error) from None
 
     async def _check_checkpoints(self, pairer: Pairer, job: int) -> None:
@@ -60,9 +62,11 @@ class Followers:
         spec, taken = self._specs[job], checkpoint_dependency(self._specs[job])
         if taken is None or taken.checkpoint_task is not None or taken.best is not None:
             return
-        if not (
-            _has_items(spec) and has_names(spec) and self._is_map(taken.job) and has_names(self._spec_of(taken.job))
-        ):
+        if not (is_map(spec) and self._is_map(taken.job)):
+            return
+        if not (has_names(spec) and has_names(self._spec_of(taken.job))):
+            if (saver := self._spec_of(taken.job)).count > 1 or saver.open or saver.each_file:
+                self._check_same_items(spec, taken.job)
             return
         if source := self._api.state.jobs.get(taken.job):
             check_job(self._api.caller, Permission.OUTPUT, source)
@@ -75,18 +79,29 @@ class Followers:
             if (name := saved.get(index, row).name) != row.name:
                 advice = "give the items in the same order, or name the task to start from"
                 raise NoPartners(f"{row.name!r} would start from the checkpoint of {name!r} in {label}; {advice}")
+        if saved:
+            await asyncio.to_thread(partners, own, other, takes_all=False)  # Equal names may be mere row numbers.
+
+    def _check_same_items(self, spec: JobSpec, job: int) -> None:
+        """Refuses to pair two maps by index, unless they have the same items. Errors: ValueError."""
+        other = self._spec_of(job)
+        if source := self._api.state.jobs.get(job):
+            check_job(self._api.caller, Permission.OUTPUT, source)  # The answer would confirm a guess of its items.
+        if other.open or spec.arguments is None or spec.arguments != other.arguments:
+            label = "this job" if has_names(other) else self._label_of(job)
+            raise ValueError(f"the tasks of {label} have no names by which to pair them; give it --by, or use arrays")
 
     def _marked(self, spec: JobSpec) -> JobSpec:
         """Marks a spec after those that it follows. Errors: ValueError."""
         is_array = spec.count != 1 or spec.is_array or spec.first_index or spec.indices
         has_source = spec.arguments is not None or spec.each_file not in (None, FOLLOWS)
         lacks_source = spec.kind == "command" and not (has_source or is_array or spec.open)
-        is_named = lacks_source or (_has_items(spec) and has_names(spec))
-        maps = [one.job for one in spec.after if one.each and self._is_map(one.job)]
-        named = [job for job in maps if has_names(self._spec_of(job))] if lacks_source or _has_items(spec) else []
-        if (is_named and len(named) < len(maps)) or (named and not is_named):
-            label = next(self._label_of(job) for job in maps if job not in named) if is_named else "this job"
-            raise ValueError(f"the tasks of {label} have no names by which to pair them; give it --by")
+        named = []
+        for job in (one.job for one in spec.after if one.each and self._is_map(one.job)):
+            if (lacks_source or has_names(spec)) and has_names(self._spec_of(job)):
+                named.append(job)
+            elif is_map(spec) or (lacks_source and not self._spec_of(job).open):
+                self._check_same_items(spec, job)
         for source in filter(None, map(self._api.state.jobs.get, named)):
             check_job(self._api.caller, Permission.OUTPUT, source)  # Messages would tell its columns and names.
             if source.removed:
@@ -100,10 +115,10 @@ class Followers:
         return as_follower(replace(spec, after=after), self._spec_of(named[0]))
 
     def _is_map(self, job: int) -> bool:
-        """Returns whether a job has all its items, or will get them at once. An unknown one is refused later."""
+        """Returns whether a job has a task for each item. An unknown one is refused later."""
         if source := self._api.state.jobs.get(job):
             self._earlier[job] = source.spec
-        return (job in self._earlier or (self._is_graph and job in self._specs)) and _has_items(self._spec_of(job))
+        return (job in self._earlier or (self._is_graph and job in self._specs)) and is_map(self._spec_of(job))
 
     def _spec_of(self, job: int) -> JobSpec:
         return self._specs[job] if job < 0 else self._earlier[job]
@@ -123,7 +138,3 @@ async def count_of_follower(api: RequestContext, spec: JobSpec) -> int | None:
         return None
     await pairer.tables(-1)
     return len((await pairer.items_of(-1)).rows)
-
-
-def _has_items(spec: JobSpec) -> bool:
-    return spec.kind == "command" and not spec.open and (spec.arguments is not None or spec.each_file is not None)

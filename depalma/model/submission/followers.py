@@ -91,7 +91,7 @@ def partners(own: Items, other: Items, *, takes_all: bool) -> tuple[list[int], b
     Errors: ValueError for a task without a partner, and with `takes_all` for an item that is nobody's partner; also
     for different sheets, unless the user has chosen the `by` of both.
     """
-    compared = _columns_to_compare(own, other)
+    _check_same_sheet(own, other)
     by, is_shared = own.spec.by, False
     are_named_alike = by == other.spec.by and _has_only_headings(by, own.columns)  # The names need not be made again.
     if not are_named_alike and _can_name(own, other):
@@ -116,28 +116,36 @@ def partners(own: Items, other: Items, *, takes_all: bool) -> tuple[list[int], b
     if left_out and takes_all:
         raise ValueError(f"{other.label} also has {_some(left_out)}, which no task would take")
     finer, coarser = (own, other) if is_shared else (other, own)
-    for heading in compared:
+    for heading in _columns_to_compare(own, other, coarser.spec.by):
         at, there = finer.columns.names.index(heading), coarser.columns.names.index(heading)
         for row, position in zip(finer.rows, positions, strict=True):
             if position >= 0 and _differ(row[at : at + 1], (partner := coarser.rows[position])[there : there + 1]):
                 cells = f"{_cell_of(row, at)} in {finer.label}, but {_cell_of(partner, there)} in {coarser.label}"
-                raise ValueError(f"partners differ in {{{heading}}}: {cells}; {_GIVE_BY}")
+                is_default = own.columns.has_default_by or other.columns.has_default_by
+                raise ValueError(f"partners differ in {{{heading}}}: {cells}" + f"; {_GIVE_BY}" * is_default)
     return positions, is_shared
 
 
-def _columns_to_compare(own: Items, other: Items) -> list[str]:
-    """Returns the headings in which partners must agree. Errors: ValueError if each job has one that the other lacks.
+def _check_same_sheet(own: Items, other: Items) -> None:
+    """Refuses a default name, which may be the number of a row, if each job has a column that the other lacks."""
+    if own.columns.has_default_by or other.columns.has_default_by:
+        ours, theirs = ([*filter(None, one.columns.names)] for one in (own, other))
+        only = (filterfalse(({*ours} & {*theirs}).__contains__, one) for one in (ours, theirs))
+        for first, second in zip(*only, strict=False):
+            raise ValueError(f"{other.label} has no {{{first}}}, and {own.label} has no {{{second}}}; {_GIVE_BY}")
 
-    A default name may be the number of a row, which means nothing in another sheet.
+
+def _columns_to_compare(own: Items, other: Items, by: str) -> list[str]:
+    """Returns the headings in which partners must agree: all beside a default name, and else those of `by`.
+
+    The latter may differ although the names are equal, as with `WT/KO` and `WT_KO`.
     """
-    ours, theirs = ([*filter(None, one.columns.names)] for one in (own, other))
-    if not (own.columns.has_default_by or other.columns.has_default_by):
-        return []
-    common = {*ours} & {*theirs}
-    for only_ours, only_theirs in zip(*(filterfalse(common.__contains__, one) for one in (ours, theirs)), strict=False):
-        raise ValueError(f"{other.label} has no {{{only_ours}}}, and {own.label} has no {{{only_theirs}}}; {_GIVE_BY}")
-    mixed = {name for one in (own, other) for at in one.columns.mixed for name in one.columns.names[at : at + 1]}
-    return [name for name in ours if name in common and name not in mixed]
+    ours, theirs = (
+        [name for at, name in enumerate(one.columns.names) if name and at not in one.columns.mixed]
+        for one in (own, other)
+    )
+    takes_all = own.columns.has_default_by or other.columns.has_default_by
+    return [name for name in filter({*theirs}.__contains__, ours) if takes_all or name == by or f"{{{name}}}" in by]
 
 
 def _differ(one: Row, other: Row) -> bool:

@@ -60,3 +60,25 @@ async def test_names_that_are_found_later_are_refused(bench: Bench) -> None:
     refusal = await bench.post("/v1/graphs", {"jobs": [split, late, over("a", "b", after=[takes(-2)])]}, 400)
 
     assert "the items of late are not known yet" in refusal["detail"]
+
+
+@pytest.mark.parametrize("dependency", [{"when": "any", "checkpoint": True}, {"each": True}])
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [({"by": ""}, {"by": ""}), ({"by": "", "open": True}, {}), ({}, {"by": ""})],
+)
+async def test_maps_without_names_are_not_paired_by_position(bench: Bench, dependency, first, second) -> None:
+    after = [{"job": (await bench.post("/v1/jobs", over("a", "b", **first), 201))["id"]} | dependency]
+
+    refusal = await bench.post("/v1/jobs", over("b", "a", after=after, **second), 400)
+
+    assert "have no names by which to pair them" in refusal["detail"]
+    await bench.post("/v1/jobs", over("a", "b", after=after, by=""), 400 if first.get("open") else 201)
+
+
+async def test_row_numbers_do_not_pair_checkpoints(bench: Bench) -> None:
+    columns = {"count": 2, "names": ["id", "sample"], "in_rows": True, "has_default_by": True}
+    first = await bench.post("/v1/jobs", over("_1=1 _2=a", "_1=2 _2=b", by="{id}", columns=columns), 201)
+    second = over("_1=1 _2=b", "_1=2 _2=a", by="{id}", columns=columns, after=[takes(first["id"])])
+
+    assert "partners differ in {sample}" in (await bench.post("/v1/jobs", second, 400))["detail"]

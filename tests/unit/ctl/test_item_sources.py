@@ -92,7 +92,7 @@ def test_python_and_map_have_the_same_tasks(line: str, options: dict[str, Any], 
     ("line", "options", "message"),
     [
         ("e {lane}", {"by": "sample"}, "no single value for the task 'a': it is '1' in row 1, and '2' in row 2"),
-        ("e", {"by": "sample"}, "{lane} has no single value"),
+        ("e {}.bam", {"by": "{sample}_{lane}"}, "{} would stand for all cells of a row"),
         ("e {site}", {"by": "sample", "inputs": ["{first}=x"]}, "{first} has no single value"),
         ("e {site}", {"by": "sample", "env": {"A": "{lane}"}}, "{lane} has no single value"),
         ("e {site}", {"by": "smaple"}, "by: no column has the name 'smaple': s.csv, line 1 has 'sample'"),

@@ -87,3 +87,12 @@ def test_the_name_of_a_file_is_not_made_twice() -> None:
 
     assert pairs(follower(files), files) == pairs(others, files) == {("a.1", "a.1"), ("a.2", "a.2")}
     assert pairs(follower(files, "{.}"), others) == {("a", "a.1"), ("a", "a.2")}
+
+
+@pytest.mark.parametrize(
+    ("by", "one", "other"),
+    [("sample", ("WT/KO", "1"), ("WT_KO", "1")), ("{sample}_{lane}", ("a_b", "c"), ("a", "b_c"))],
+)
+def test_other_values_that_give_the_same_name_are_no_partners(by, one, other) -> None:
+    with pytest.raises(ValueError, match=r"partners differ in \{sample}"):
+        pairs(sheet(by, ("sample", "lane"), [one]), sheet(by, ("sample", "lane"), [other]))
