@@ -473,6 +473,7 @@ def test_a_version_that_a_drain_has_moved_is_found_without_its_first_hosts(lab, 
 @pytest.mark.parametrize("cluster", [{"agents": 2}], indirect=True)
 def test_a_holder_that_has_missed_its_note_gets_it_when_it_is_back(cluster, client, wait_until):
     note = cluster.directory / "h2/blobs/commits" / commit_once(client)
+    wait_until(note.exists)  # A task's end does not wait for it.
     written = note.read_bytes()
 
     for killed in (["h2"], ["m1", "h2"]):

@@ -84,7 +84,7 @@ def test_train_go_on_sweep_and_clean_up(terminal, work):
     ended = terminal.run(offered("train.py", about_map).replace("map", f"map {options}"))
     sweep = found(r"job (\d+) succeeded", ended)
     ranking = terminal.run(offered("best tasks", terminal.run("show -h")).replace("42", sweep))
-    best = found(rf"^ *{sweep}\.(\d) +succeeded", ranking)
+    best = found(rf"^ *{sweep}\.\d +succeeded +(\S+)", ranking)
     terminal.run(offered("result", ended))
     assert (work / "DIR" / best / "model.txt").read_text() == "0.1"
 
@@ -92,7 +92,7 @@ def test_train_go_on_sweep_and_clean_up(terminal, work):
     terminal.run(offered("job:42", about_data).replace("42", sweep))
     terminal.run(offered("~/datasets", about_data).replace("~/datasets/images", "DIR"))
     data = option_for("data set", about_run)
-    terminal.run(f"run {data} tokens {data} images -- cmp tokens/0/model.txt images/0/model.txt")
+    terminal.run(f"run {data} tokens {data} images -- cmp tokens/0.1/model.txt images/0.1/model.txt")
 
     advice = terminal.run("du", code=2)
     assert re.search(r"^ann .*\d Ki?B", terminal.run(found("`(.*?)` shows what takes disk", advice)), re.MULTILINE)

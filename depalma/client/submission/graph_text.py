@@ -66,4 +66,5 @@ def _escaped(keyword: str, value: Any, *, is_in_list: bool = False) -> Any:
 def comment(text: str, indent: str = "") -> str:
     """Returns lines of comment. Nothing in the text can end them."""
     printable = "".join(one if one.isprintable() else " " for one in text)
-    return "".join(f"{indent}# {line}\n" for line in textwrap.wrap(printable, 110, break_long_words=False))
+    lines = textwrap.wrap(printable, 110, break_long_words=False, break_on_hyphens=False)  # Paths stay whole.
+    return "".join(f"{indent}# {line}\n" for line in lines)
