@@ -138,7 +138,8 @@ def measure(directory: Path, samples: int, rounds: int) -> None:
         note += f" The first run took {first_s:.0f} s."
         work = f"an unchanged pipeline of three steps and a join over {samples:,} samples, submitted again"
         print_row(work, "s", ours_s, {"Snakemake": theirs_s}, note=note)
-        print_row(f"the origin of a file that joins {samples:,} samples", "s", origin_s)
+        first_search = f"The first search took {again[0][2]:.1f} s."
+        print_row(f"the origin of a file that joins {samples:,} samples", "s", origin_s, note=first_search)
     finally:
         ctl("dev", "--stop", "--dir", "lab")
 
