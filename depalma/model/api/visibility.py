@@ -93,7 +93,7 @@ VARIABLES = frozenset({(JobSpec, "env"), (PlatformImage, "env")})
 AUDIENCES: dict[type, dict[str, Audience]] = {
     # The specification of a job. Views show the paths of a submission to readers, in fields of their own.
     JobSpec: {option.field: Audience[option.seen_by.upper()] for option in OPTIONS.values() if option.seen_by},
-    Columns: _seen_by(readers="count names in_rows literal_braces mixed appends"),
+    Columns: _seen_by(readers="count names in_rows literal_braces mixed appends has_default_by"),
     EachFile: _seen_by(readers="paths pattern data", owner="tree", nobody="packed_from local_paths"),
     Attached: _seen_by(nobody="code data"),
     Alternative: _seen_by(everybody="cpus memory_bytes gpus resources gpu_memory_bytes gpu_model"),

@@ -39,9 +39,9 @@ _KEPT_BLOCKS = 4
 async def code(api: Api, request: web.Request) -> web.StreamResponse:
     """Sends a job's project snapshot, script and lock file as a .tar.gz. With `no_script=1`, no script is added."""
     job = find_job(api, request.match_info["job"])
+    spec = replace(job.spec, script=False) if query_flag(request, "no_script") else job.spec
     _check_has_code(api, job)
     store, is_owner = _BlockingStore(api.services.blobs), api.caller.owns(job)
-    spec = replace(job.spec, script=False) if query_flag(request, "no_script") else job.spec
     open_archive = partial(CodeArchive, job.id, spec, store, with_script=is_owner, made_at=job.submitted_at)
     # The packing blocks on reads that run in the default executor. In a thread of that executor it could deadlock.
     thread = ThreadPoolExecutor(1, thread_name_prefix="code")
