@@ -551,6 +551,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     no_reuse: Annotated[bool, Option("--no-reuse", "switch", "files", label="Computes anew", not_in=("notebook",),
         nested=False, copied=False, help="Like --reuse, but run every task, and then say which files differ from those "
         "that it would have taken.", seen_by="everybody", compared="never")] = False
+    #: names the program whose calls skip the log; the tasks are then pilots (attempts/pilots.py)
+    pilots_of: Annotated[str, Option(scheduled=False, nested=False, seen_by="nobody", compared="never")] = ""
     # fmt: on
 
     def __post_init__(self) -> None:

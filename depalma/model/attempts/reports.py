@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from depalma.model.attempts.faults import Fault
+from depalma.model.attempts.pilots import CallCounts
 from depalma.model.data.working_directory import DirectoryReport
 from depalma.model.jobs import Payload
 from depalma.model.machines.gpus import GpuUse
@@ -47,6 +48,7 @@ class Report(Struct, frozen=True, array_like=True, gc=False):
     #: None if the error says anything else.
     exception: str | None = None
     rungs: Rungs = ()  #: in a job with `prune`
+    calls: CallCounts | None = None  #: of a pilot
 
 
 #: `error_code` of a task: which of its limits ended it, or what of its files or peers could not be had.

@@ -483,6 +483,12 @@ class SendSignal(Frame, frozen=True, tag="signal"):
     signal: str
 
 
+class GiveWay(Frame, frozen=True, tag="give_way"):
+    """End these pilots once they run no call, so that the order of the queue decides who gets their slots."""
+
+    pilots: tuple[AttemptRef, ...]
+
+
 class EndWorkers(Frame, frozen=True, tag="end_workers"):
     """End these kept workers, which will never get a call again."""
 
@@ -760,7 +766,7 @@ FromAgent = (
 )
 ToAgent = (
     RendezvousStep | AskMember | GangIdle |
-    EndWorkers |
+    EndWorkers | GiveWay |
     ToStream | ToEnvironments |
     Welcome | MastersChanged | Refused | HeartbeatAnswer | Assign | Kill | Forget | Suspended | ReportsCommitted |
     CodeLog | Waiting | CheckpointAnswer | SendSignal | LeasesGranted | Question )  # fmt: skip

@@ -127,6 +127,15 @@ class Admit(_Message, frozen=True):
     gives_way: bool = False  #: the reader is a master that catches up, and for which nobody waits
 
 
+class AdmitProgram(_Message, frozen=True):
+    """Let a program use its pilots and values here for `for_s` more seconds (direct_calls.py)."""
+
+    user: str  #: the `proven_user` of its jobs
+    program: str
+    for_s: float
+    ticket: str = ""  #: with which it may connect; empty = only prolong what it has
+
+
 class Written(_Message, frozen=True):
     """Say which chunks have come with this ticket. The reply has `written`."""
 
@@ -247,6 +256,7 @@ Order = (
     | Listen
     | Allow
     | Admit
+    | AdmitProgram
     | Written
     | Read
     | Begin

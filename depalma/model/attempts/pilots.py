@@ -1,0 +1,48 @@
+"""Jobs whose calls skip the log (`durable=False`, docs/adr/0099). [pure]
+
+Each task of such a job is a *pilot*: it holds a worker, to which its program sends the calls itself. For the state, the
+dispatcher and the leases, a pilot is a task like any other.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec import Struct
+
+if TYPE_CHECKING:
+    from depalma.model.jobs import JobSpec
+
+#: The last failures that a pilot reports, and that its job keeps.
+KEPT_FAILURES = 5
+
+
+class CallCounts(Struct, frozen=True, array_like=True, gc=False):
+    """The calls that a pilot, or all pilots of a job, have run."""
+
+    succeeded: int = 0
+    failed: int = 0
+    last_failures: tuple[str, ...] = ()  #: one line each, the newest last
+
+
+def program_of(spec: JobSpec) -> str:
+    """Returns the name of the program that a job of pilots belongs to. The rest of the field tells its jobs apart."""
+    return spec.pilots_of.partition(".")[0]
+
+
+def option_needing_log(spec: JobSpec) -> str:
+    """Returns the keyword of an option that works only for calls that are tasks of their own; empty if there is none."""
+    options = {
+        "outputs": spec.outputs,
+        "checkpoint": spec.checkpoint,
+        "reuse": spec.reuse,
+        "keep": spec.keep,
+        "hosts": spec.hosts,
+        "gang": spec.gang,
+        "prune": spec.prune,
+        "memory_max": spec.memory_max_bytes,
+        "resume_on_timeout": spec.resume_on_timeout,
+        "after_each": any(one.each for one in spec.after),
+        "restartable": not spec.restartable,
+    }
+    return next((name for name, is_given in options.items() if is_given), "")
