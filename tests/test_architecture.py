@@ -29,6 +29,7 @@ PURE = (
     "master/scheduler/",
     "master/state/",
     "agent/core/",
+    "agent/programs/call_queue.py",
     "agent/scratch/needs.py",
     "agent/projects/needs.py",
     "agent/host/load_history.py",

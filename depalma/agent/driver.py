@@ -58,6 +58,7 @@ from depalma.model.protocols.agents import (
     CheckpointAnswer,
     EndPrivateWorkers,
     GangIdle,
+    GiveWay,
     MastersChanged,
     Question,
     RendezvousStep,
@@ -540,6 +541,7 @@ class Agent:
         self._parts.host_commands.forget_all()
         self._parts.exec_sessions.forget_all()
         self._parts.streams.forget_all()
+        self._parts.programs.forget_all()
         for upload in self._uploads.values():
             upload.cancel()
         self._uploads.clear()
@@ -628,6 +630,8 @@ class Agent:
             self.spawn(self._parts.environments.take(frame))
         elif isinstance(frame, RendezvousStep | AskMember):
             self._parts.rendezvous.take(frame)
+        elif isinstance(frame, GiveWay):
+            self._parts.programs.give_way(frame)
         elif isinstance(frame, GangIdle):
             self._parts.idle_tasks.take_answer(frame)
         elif isinstance(frame, CheckpointAnswer):

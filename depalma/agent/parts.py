@@ -60,6 +60,7 @@ from depalma.agent.outdated_monitor import OutdatedMonitor
 from depalma.agent.output.output_tails import OutputTails
 from depalma.agent.output.stale_output import StaleOutput
 from depalma.agent.ports.feature import PortsFeature
+from depalma.agent.programs.programs import Programs
 from depalma.agent.progress.tracker import ProgressTracker
 from depalma.agent.projects.environments import ProjectEnvironments
 from depalma.agent.projects.feature import ProjectFeature
@@ -272,6 +273,9 @@ class AgentParts:
         self.stamper = Stamper(self.host_commands, runner.directories, session.send)
         self.exec_sessions = ExecSessions(runner, self.link, core)
         self.streams = Streams(core, self.exec_sessions, self._http, self._trust, self._driver.spawn)
+        peers = self.blobs.peers
+        self.programs = peers.programs = Programs(core, runner, self._deliver, self._driver.spawn, peers.session)
+        runner.open_pilot = self.programs.open_pilot
         self.idle_tasks = IdleTasks(core, self.progress, self.meter, self._deliver)
         self.task_access = TaskAccessServer(sampler, core, self.finder.ordered, self._trust)
         self.versions = VersionStore(core, self.blobs, session.send, runner.emit)
@@ -286,7 +290,7 @@ class AgentParts:
         notes = AttemptNotes(runner, self.staging), ImageWarnings(self._deliver)
         self.outdated_monitor = OutdatedMonitor(core, runner, self.host_commands, self._driver.replace_monitor)
         self.seals = SealChecks(core, self.stamper, self.blobs, self.outdated_monitor.is_outdated, self._deliver)
-        sampler.listeners = self.outdated_monitor, self.idle_tasks, *checkpoints, *notes, *meters
+        sampler.listeners = self.outdated_monitor, self.idle_tasks, self.programs, *checkpoints, *notes, *meters
 
     def _make_features(self) -> None:
         """Lists the features that take part in the start of attempts.

@@ -134,6 +134,7 @@ class Runner:
         self.directories = TaskDirectories(root, users_only=users_only, at_work=at_work)
         self.scratch_meter = ScratchMeter(self._scratch_directories)
         self.features: Sequence[Feature] = ()  #: the driver sets them, since many need the runner themselves
+        self.open_pilot: Callable[[LocalAttempt, WorkerHandle], int]  #: likewise; returns the pilot's socket
         self.commands: dict[AttemptRef, RunningCommand] = {}
         #: The keys of the commands that the next agent would take over, also of those that have ended and upload.
         self._outliving: dict[AttemptRef, int] = {}
@@ -411,10 +412,11 @@ class Runner:
                 variables = plan.variables_of(attempt)
                 argument = self._argument(attempt, directory)
                 directory.hand_over(attempt)
+                sockets = (self.open_pilot(attempt, handle),) if job.spec.pilots_of else ()
             except PLANNING_ERRORS as error:
                 self._fail(attempt, f"it cannot be handed to a worker: {error}")
                 continue
-            if not handle.send(attempt, (*argument, *_staging_paths(plan, attempt)), variables, message):
+            if not handle.send(attempt, (*argument, *_staging_paths(plan, attempt)), variables, message, sockets):
                 self.emit(Recalled(number, tuple(attempt.ref for attempt in attempts[position:]), full=True))
                 return
 
@@ -558,9 +560,14 @@ class Runner:
         except BadWorkerMessage as error:
             log.warning("worker %d sent what is no answer (%s): it is killed", handle.number, error)
             self.stop_worker(handle.number, 0.0)
-        if reports and self._limits_of_worker(handle.worker_key).cpu_s:
-            self.link.send(msg.CallEnded(handle.key))
+        if reports:
+            self.call_ended(handle)
         return reports
+
+    def call_ended(self, handle: WorkerHandle) -> None:
+        """Has the monitor count a worker's processor time anew, if that has a limit."""
+        if self._limits_of_worker(handle.worker_key).cpu_s:
+            self.link.send(msg.CallEnded(handle.key))
 
     def _worker_ended(self, handle: WorkerHandle, end: ProcessExit) -> None:
         """Reads a dead worker's last answers, takes back its unread tasks, and saves the running task's files."""

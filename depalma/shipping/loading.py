@@ -17,6 +17,8 @@ _root = ""
 _entered: tuple[str, ...] = ()
 #: The bundles of this worker.
 bundles: list[SentCode] = []
+#: The paths of the large values that a pilot's running call was given, by their names.
+given: dict[str, str] = {}
 
 
 def enter(root: str, user_code: tuple[str, ...]) -> None:
@@ -65,4 +67,4 @@ def is_large(pickled: bytes) -> bool:
 def _path(digest: str) -> str:
     if not _root:
         raise RuntimeError("this pickle refers to large data that only the worker of its task can read")
-    return f"{_root}/blobs/cache/{digest}"
+    return given.get(digest) or f"{_root}/blobs/cache/{digest}"

@@ -69,7 +69,8 @@ class _NameForChildren(str):
         if pickles := script.pickles_for_children():
             # The child needs the search path first, to find Depalma and the user's modules.
             steps.append(Applied(setattr, Applied(__import__, "sys"), "path", sys.path))
-            steps.append(Applied(_load_in_child, loading.root_directory(), pickles, source_results.pickled_table))
+            root, given = loading.root_directory(), loading.given
+            steps.append(Applied(_load_in_child, root, given, pickles, source_results.pickled_table))
         return operator.getitem, ([*steps, "__main__"], -1)
 
 
@@ -96,7 +97,7 @@ def _surroundings_for_child() -> list[Applied]:
     return steps
 
 
-def _load_in_child(root: str, pickles: dict[bytes, script.Role], results: bytes) -> None:
+def _load_in_child(root: str, given: dict[str, str], pickles: dict[bytes, script.Role], results: bytes) -> None:
     """Loads the task's script in a child process of `multiprocessing`, so that the child finds its functions in
     `__main__`.
     """
@@ -104,6 +105,7 @@ def _load_in_child(root: str, pickles: dict[bytes, script.Role], results: bytes)
         return  # the task itself has copied the name
     install()
     loading.enter(root, ())
+    loading.given = given
     source_results.begin_task(results)
     script.begin_task(lambda: None)
     preparation.is_initialized = True  # The pickle of a call would run the initializer.

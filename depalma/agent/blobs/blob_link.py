@@ -206,6 +206,8 @@ class BlobLink:
                 if not (order.is_for_writing or order.gives_way):
                     self._cache.note_read(order.digest)  # This lease outlasts the ticket.
                 self._cache.note_use(order.digest)
+            case protocol.AdmitProgram() if self._blobs.peers.programs:
+                self._blobs.peers.programs.admit(order)
             case protocol.Written():
                 return Reply(written=self._blobs.peers.tickets.written(order.ticket))
             case protocol.Read():

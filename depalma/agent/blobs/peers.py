@@ -15,7 +15,7 @@ import tempfile
 import time
 from functools import lru_cache
 from importlib import import_module
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 import aiohttp
 from yarl import URL
@@ -27,7 +27,8 @@ from depalma.common.blob_files.errors import BadBlob, UnknownBlob
 from depalma.common.blob_files.pulling import HttpBlobs
 from depalma.common.security.certificates import peer_identity
 from depalma.model.data.manifests import BATCH_BYTES, parse_numbers
-from depalma.model.protocols.blobs import INTERRUPTED, Peer
+from depalma.model.protocols.blobs import INTERRUPTED, AdmitProgram, Peer
+from depalma.model.protocols.direct_calls import CALLS_PATH, VALUES_PATH
 
 if TYPE_CHECKING:
     from aiohttp import web
@@ -40,12 +41,21 @@ ALLOWED_S = 60.0
 _IDLE_S = 60.0
 
 
+class ProgramServer(Protocol):
+    """What shares the port (agent/programs/programs.py)."""
+
+    def admit(self, order: AdmitProgram) -> None: ...
+
+    async def serve(self, request: web.BaseRequest) -> web.StreamResponse | None: ...
+
+
 class Peers:
     """This host's end of direct transfers. It opens a port only when the leader first asks for that."""
 
     def __init__(self, files: ChunkedFiles) -> None:
         self._files = files
         self.tickets = Tickets()
+        self.programs: ProgramServer | None = None  #: takes the requests for calls that skip the log
         self._right_of_way = RightOfWay()
         self._key = self._certificate = b""
         self._allowed_until: dict[tuple[bytes, str], float] = {}  #: by certificate (DER) and digest
@@ -134,6 +144,9 @@ class Peers:
 
         from depalma.common.blob_files.sending import send_bytes
 
+        is_of_program = request.path.startswith((CALLS_PATH, VALUES_PATH))
+        if is_of_program and self.programs and (response := await self.programs.serve(request)) is not None:
+            return response
         # Clients use the same paths as at a master. Hosts leave out the prefix.
         digest, _, part = request.path.removeprefix("/v1/blobs").removeprefix("/").partition("/")
         ticket, writing = request.headers.get("Authorization", "").removeprefix("Bearer "), request.method == "PUT"
@@ -183,9 +196,13 @@ class Peers:
 
     def blobs_of(self, peer: Peer) -> HttpBlobs:
         """Returns an HTTP client for the blobs of another host, which trusts only its certificate. Errors: OSError."""
-        if self._http is None:  # not the agent's own session, whose headers hold its token
+        return HttpBlobs(self.session(), peer.url, self._client_context(peer.certificate))
+
+    def session(self) -> aiohttp.ClientSession:
+        """Returns the session for requests to other hosts. The agent's own would show them its token."""
+        if self._http is None:
             self._http = aiohttp.ClientSession(auto_decompress=False)
-        return HttpBlobs(self._http, peer.url, self._client_context(peer.certificate))
+        return self._http
 
     def _context_trusting(self, certificate: str) -> ssl.SSLContext:
         context = self._context(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))

@@ -103,6 +103,7 @@ class AgentCore:
             ev.Crowded: self._on_crowded,
             ev.LeaseLost: self._on_lease_lost,
             ev.Rejoined: self._on_rejoined,
+            ev.CallBegan: self._on_call_began,
             ev.Polled: lambda event, now: self._notices.on_polled(event, now),
             ev.LimitReached: lambda event, now: self._notices.on_limit_reached(event, now),
             SendSignal: self._on_send_signal,
@@ -189,6 +190,14 @@ class AgentCore:
     def is_running(self, attempt: LocalAttempt) -> bool:
         """Returns whether an attempt has started and, as far as is known, not ended."""
         return self._execution.is_running(attempt)
+
+    def takes_calls(self, pilot: LocalAttempt) -> bool:
+        """Returns whether a pilot may begin a call: wherever a task could be handed to its worker."""
+        worker = self.executors.by_id.get(pilot.executor)
+        if worker is None or worker.outdated or worker.stopping or worker.suspended:
+            return False
+        has_earned_lease = pilot.asked_lease_s and pilot.job.spec.survive_s < 0  # The next call has not.
+        return not (self.closed_to(pilot.job) or pilot.should_stop or has_earned_lease)
 
     def is_unanswered(self, heartbeat: int) -> bool:
         """Returns whether the leader may still answer this heartbeat."""
@@ -475,6 +484,13 @@ class AgentCore:
         self._execution.on_attempts_ended(event, now)
         self._finish_event(now)
 
+    def _on_call_began(self, event: ev.CallBegan, now: float) -> None:
+        """Lets a pilot's age begin anew, since time limits and longer leases are those of each call."""
+        pilot = self.attempts.get(event.attempt)
+        if pilot is not None and (worker := self.executors.by_id.get(pilot.executor)):
+            worker.head_since_s = now
+            worker.count_call(pilot.job.spec)
+
     def _on_uploaded(self, event: ev.Uploaded, now: float) -> None:
         attempt = self.attempts.get(event.attempt)
         if attempt is not None and attempt.state == "uploading":
@@ -576,7 +592,8 @@ class AgentCore:
             if not executor.queue or executor.stopping:
                 continue
             head, age_s = executor.queue[0], now - executor.head_since_s
-            if executor.ready and self._leader.connected and age_s >= ANNOUNCE_AFTER_S and not head.announced:
+            is_old = max(age_s, now - head.assigned_s if head.calls else 0.0) >= ANNOUNCE_AFTER_S
+            if executor.ready and self._leader.connected and is_old and not head.announced:
                 head.announced = True
                 started.append((*head.ref, age_s))
             if age_s >= ANNOUNCE_AFTER_S:

@@ -16,6 +16,7 @@ from depalma.agent.core.worker_key import WorkerKey, worker_key
 from depalma.model import AttemptRef, JobSpec, Payload, Report, slots_of
 from depalma.model.attempts import faults
 from depalma.model.attempts.faults import Fault
+from depalma.model.attempts.pilots import CallCounts
 from depalma.model.attempts.rendezvous import Roster
 from depalma.model.attempts.stop_order import StopOrder
 from depalma.model.data.working_directory import DirectoryReport
@@ -186,6 +187,12 @@ class Stopping(Event, frozen=True):
     hands_over: bool = False  #: its commands go on, for the next agent
 
 
+class CallBegan(Event, frozen=True):
+    """A pilot has begun a call."""
+
+    attempt: AttemptRef
+
+
 class Polled(Event, frozen=True):
     """A task has asked `should_stop()`."""
 
@@ -348,6 +355,7 @@ class LocalAttempt:
         "argument",
         "asked_lease_s",
         "assigned_s",
+        "calls",
         "executor",
         "exit_version",
         "exited_ago_s",
@@ -356,6 +364,7 @@ class LocalAttempt:
         "grace_s",
         "has_planned_version",
         "idle_in_gang_s",
+        "is_between_calls",
         "is_cancelled",
         "job",
         "last_values",
@@ -409,6 +418,8 @@ class LocalAttempt:
         self.outputs = job.spec.outputs  #: those of a map get the task's values when its command is started
         self.ports: dict[str, int] = {}  #: by name, once they are chosen
         self.preparation = ""  #: the initializer or `setup` that its worker runs for it now
+        self.calls: CallCounts | None = None  #: of a pilot
+        self.is_between_calls = bool(job.spec.pilots_of)  #: it is a pilot that runs no call, so no time limit counts
         self.polls = False  #: it has asked `should_stop()`
         self.notice: Notice | None = None
         self.warnings: dict[str, str] = {}  #: for its user, by topic

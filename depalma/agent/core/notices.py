@@ -60,7 +60,7 @@ class Notices:
 
     def check_time_limit(self, attempt: LocalAttempt, age_s: float, now: float) -> None:
         """Ends an attempt that has reached its time limit, or warns one that is near it."""
-        limit_s = attempt.job.spec.timeout_s
+        limit_s = 0.0 if attempt.is_between_calls else attempt.job.spec.timeout_s
         if attempt.notice is None and not attempt.forced_outcome:
             # An exit may be reported late. If it came before this time, `take_back_late_timeout` withdraws the timeout.
             attempt.undisturbed_until_s = now

@@ -21,7 +21,7 @@ from depalma.model.data.checkpoints import EXIT, SIGNAL, with_checkpoint_problem
 from depalma.model.machines.gpu_fractions import WHOLE
 from depalma.model.output.lines import exception_in
 from depalma.model.submission.reuse import SEALED
-from depalma.model.task_states import CUT_SHORT_STATES
+from depalma.model.task_states import CUT_SHORT_STATES, FAILURE_STATES
 
 LEASE_EXPIRED = "its host heard no leader for longer than the task may go on without one"
 #: What the error code of a process says about its host. Before the upload, only lost output gives `bad_outputs`.
@@ -159,6 +159,9 @@ def with_notes(attempt: LocalAttempt, report: Report) -> Report:
         report = msgspec.structs.replace(report, values=attempt.last_values, gpu=attempt.gpu_use, rungs=attempt.rungs)
     if attempt.job.spec.reuse and report.outcome == "failed" and report.error_code in ("", "bad_outputs"):
         attempt.warnings["sealed"] = SEALED
+    if attempt.calls is not None:
+        has_failed = report.outcome in FAILURE_STATES and not attempt.is_between_calls
+        report = replace(report, calls=attempt.calls.with_failure(report.error) if has_failed else attempt.calls)
     if attempt.warnings:
         report = msgspec.structs.replace(report, warnings=tuple(attempt.warnings.values()))
     return report

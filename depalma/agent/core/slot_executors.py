@@ -26,7 +26,7 @@ from depalma.agent.core.events import (
     StopWorker,
 )
 from depalma.agent.core.worker_key import WorkerKey
-from depalma.model import AttemptRef
+from depalma.model import AttemptRef, JobSpec
 from depalma.model.attempts.kept_workers import workers_end_with_job
 
 #: Work handed ahead to an executor, in seconds and in tasks.
@@ -80,7 +80,13 @@ class SlotExecutor:
         """Returns whether the executor is busy and may be handed another task, up to `prefetch` in all."""
         if not 0 < len(self.queue) < prefetch or self.stopping or self.recalling or self.suspended:
             return False
-        return not self.queue[0].asked_lease_s  # the next task of a worker would run under that lease
+        # The next task of a worker would run under that lease, or wait for all calls of that pilot.
+        return not (self.queue[0].asked_lease_s or self.queue[0].job.spec.pilots_of)
+
+    def count_call(self, spec: JobSpec) -> None:
+        """Counts one more call towards the most that a worker may run."""
+        self.ended_count += 1
+        self.outdated |= self.is_worker and 0 < spec.calls_per_worker <= self.ended_count
 
     @property
     def is_worker(self) -> bool:
@@ -324,8 +330,8 @@ class SlotExecutors:
         executor.queue.remove(attempt)
         executor.head_since_s = now
         spec = attempt.job.spec
-        executor.ended_count += 1
-        executor.outdated |= executor.is_worker and 0 < spec.calls_per_worker <= executor.ended_count
+        if not spec.pilots_of:
+            executor.count_call(spec)
         executor.idle_until_s = inf if workers_end_with_job(spec) else now + CLIENT_IDLE_S
         if _is_single_call(attempt.job):
             self._last_call = attempt.job
@@ -389,5 +395,5 @@ def learn_duration(job: LocalJob, duration_s: float) -> None:
     job.average_s = duration_s if known < 0 or duration_s > 4 * known else 0.8 * known + 0.2 * duration_s
     # Members of a gang run at once, each in a slot of its own: none of them waits behind another one.
     # Nor may a call wait at a worker that is to end before it.
-    is_one_by_one = job.spec.gang or job.spec.calls_per_worker
+    is_one_by_one = job.spec.gang or job.spec.calls_per_worker or job.spec.pilots_of
     job.prefetch = 1 if is_one_by_one else max(1, min(AHEAD_TASKS, int(AHEAD_S / job.average_s)))

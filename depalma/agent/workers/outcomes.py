@@ -54,13 +54,18 @@ def with_open_output(root: str, outcome: Outcome, name: str) -> Outcome:
     """Fails a call that has left an output open for writing. One that has failed keeps its cause."""
     if outcome.error:
         return outcome
-    if outcome.digest:
-        with suppress(OSError):
-            os.unlink(f"{root}/blobs/out/{outcome.digest}")
     error = (
         f"the output {name!r} may be cut: it was still open for writing when the call ended, and leaves with that "
         "call; open and close it in each call, or pass isolate=True"
     )
+    return failed_instead(root, outcome, error)
+
+
+def failed_instead(root: str, outcome: Outcome, error: str) -> Outcome:
+    """Drops the value of a call whose files are not in order, and returns its failure."""
+    if outcome.digest:
+        with suppress(OSError):
+            os.unlink(f"{root}/blobs/out/{outcome.digest}")
     return Outcome(error=error, error_code="bad_outputs")
 
 

@@ -141,6 +141,26 @@ class WorkerOutput:
             output_order.move(self._spool_stem, stem)
         return is_kept
 
+    def size_bytes(self) -> int:
+        """Returns how much output the spool files have, once the pipes are empty."""
+        return sum(os.stat(pipe.spool).st_size for pipe in self._completed())
+
+    def take(self) -> tuple[bytes, bytes]:
+        """Removes the spool files, and returns what stdout and stderr had."""
+        taken = []
+        for pipe in self._pipes:
+            fcntl.flock(pipe.fd, fcntl.LOCK_EX)
+            try:
+                with open(pipe.spool, "rb") as file:
+                    os.unlink(pipe.spool)
+                    taken.append(file.read())
+            except FileNotFoundError:
+                taken.append(b"")
+            fcntl.flock(pipe.fd, fcntl.LOCK_UN)
+        with suppress(FileNotFoundError):
+            os.unlink(f"{self._spool_stem}.order")
+        return taken[0], taken[1]
+
     def take_loss(self) -> str | None:
         """Returns why some output was lost since the last call; None if none was."""
         try:

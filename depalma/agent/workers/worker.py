@@ -3,7 +3,7 @@
 Started by file name (see `main`), with its socket to the agent as descriptor 3. One message is one task, with its job
 if that is new here, and the next one is read only after the answer to the one before. So what the agent can take back
 from the socket has not started, and of the messages that were read all but the last are answered: a crash costs exactly
-one task.
+one task. A task that comes with a socket is a pilot, and gets calls on that (`pilot.py`).
 
 What a call changes stays for the next one, as in any pool. Only its directory, its own variables and its descriptors 1
 and 2 are renewed. When the agent closes the socket, the worker ends as a Python program does.
@@ -41,7 +41,15 @@ from depalma.agent.workers import argument_files, child_process, outcomes, worke
 from depalma.agent.workers.argument_files import read_item, read_whole
 from depalma.agent.workers.environment import Environment
 from depalma.agent.workers.kept_objects import drop_kept_state, drop_set_up_object
-from depalma.agent.workers.messages import MESSAGE_BYTES, Outcome, WorkerTask
+from depalma.agent.workers.messages import (
+    CALL_OUTPUT_BYTES,
+    EXCEPTION_BYTES,
+    MESSAGE_BYTES,
+    CallAnswer,
+    Outcome,
+    WorkerTask,
+    receive,
+)
 from depalma.agent.workers.output_pipes import WorkerOutput, prepare_streams
 from depalma.agent.workers.project_copy import SOURCE_TREE, ProjectCopy
 from depalma.agent.workers.usage import UsageMeter
@@ -62,6 +70,7 @@ from depalma.shipping import (
 
 if TYPE_CHECKING:
     from depalma.agent.workers.isolated_task import IsolatedTasks
+    from depalma.agent.workers.pilot import Pilot
     from depalma.agent.workers.prepared_files import PreparedFiles
 
 _ERROR_BYTES = 65_536
@@ -114,6 +123,7 @@ class Worker:
         #: a time in the past: while the scratch directory has it, it is empty, which spares listing it
         self._empty_at_ns = int(time() - 3600) * 10**9 + self.pid
         self._isolated: IsolatedTasks | None = None
+        self._pilot: Pilot | None = None  #: while one runs; the tasks are then its calls
         self._groups = os.environ.pop("DEPALMA_CGROUPS", "")
         stray_files.clear(self._parent, self._trash)
         os.makedirs(self.scratch, mode=0o700, exist_ok=True)
@@ -130,14 +140,14 @@ class Worker:
         socket.send_fds(self.sock, [marshal.dumps(("ready",))], self._output.descriptors)
         buffer = memoryview(bytearray(MESSAGE_BYTES))  # `recv` would map and unmap so much for each message
         while True:
-            data = buffer[: self.sock.recv_into(buffer)]
+            data, sockets = receive(self.sock, buffer, 1)
             if not data:
                 sys.unraisablehook = self._tell_of_failed_handler
                 return
             task, job = marshal.loads(data)
             if job is not None:
                 self._remember_job(*job)
-            if not self._run(WorkerTask(*task)):
+            if not (self._run_pilot(WorkerTask(*task), *sockets) if sockets else self._run(WorkerTask(*task))):
                 return
 
     def _tell_of_failed_handler(self, failure: sys.UnraisableHookArgs) -> None:
@@ -153,6 +163,21 @@ class Worker:
         self.jobs[job.key] = job
         if len(self.jobs) > _JOBS:
             del self.jobs[next(iter(self.jobs))]
+
+    def _run_pilot(self, task: WorkerTask, descriptor: int) -> bool:
+        """Runs the calls of a pilot, and then answers for the pilot itself. Returns what `_run` does."""
+        # Only workers that need it pay for it.
+        from depalma.agent.workers.pilot import Pilot
+
+        started_at = time()
+        pilot = self._pilot = Pilot(descriptor, task)
+        is_fit = all(map(self._run, pilot.calls()))
+        self._pilot = None
+        if task.inputs:
+            os.rename(task.inputs, self._new_trash())
+        self._answer(task, Outcome(), pilot.end(), started_at)
+        self._await_exec_sessions()
+        return is_fit
 
     def _run(self, task: WorkerTask) -> bool:
         """Runs a task and answers. Returns whether this process is fit for another one."""
@@ -196,7 +221,8 @@ class Worker:
     def _failure(self, problem: BaseException) -> Outcome:
         """Returns the outcome of a task that has raised an exception."""
         error = describe(problem)
-        return outcomes.pack_exception(self.root, problem, error, self.result_limit_bytes)._replace(error=error)
+        limit_bytes = min(self.result_limit_bytes, EXCEPTION_BYTES) if self._pilot else self.result_limit_bytes
+        return outcomes.pack_exception(self.root, problem, error, limit_bytes)._replace(error=error)
 
     def _run_here(self, task: WorkerTask, job: WorkerJob, started_at: float) -> bool:
         """Runs a task in this process and answers. Returns whether another task may follow."""
@@ -249,6 +275,9 @@ class Worker:
 
     def _answer(self, task: WorkerTask, outcome: Outcome, usage: tuple[float, int] | None, started_at: float) -> None:
         """Moves an ended task's output and files to their places, and sends its outcome to the agent."""
+        if self._pilot is not None:
+            self._pilot.answer(self._end_call(task, outcome, started_at, self._pilot.sends_output), usage)
+            return
         ref = task.job, task.task, task.attempt
         if error := stray_files.clear(self._parent, self._trash, keeps=True):
             self._say("loss", ref, error)
@@ -258,16 +287,38 @@ class Worker:
             loss = self._output.take_loss()
             if loss is not None:
                 outcome = outcomes.with_lost_output(outcome, loss)
+        left_files = self._move_files(task.keep_scratch, started_at)
+        self._say("ended", ref, tuple(outcome), usage, started_at, time(), wrote, left_files)
+
+    def _end_call(self, call: WorkerTask, outcome: Outcome, started_at: float, sends_output: bool) -> CallAnswer:
+        """Returns the answer to a pilot's call. Nobody can come back for its files, so they go to the trash."""
+        if (error := stray_files.clear(self._parent, self._trash, keeps=True)) and not outcome.error:
+            outcome = outcomes.failed_instead(self.root, outcome, error)
+        output, is_last, left = None, False, []
+        if self._output.end_task():
+            is_last = self._output.size_bytes() > CALL_OUTPUT_BYTES
+            output = self._output.take() if sends_output and not is_last else None
+            if (loss := self._output.take_loss()) is not None:
+                outcome = outcomes.with_lost_output(outcome, loss)
+        if self._move_files(call.keep_scratch, started_at):
+            with suppress(OSError):  # The call has removed its directory.
+                left = [] if call.inputs or self._prepared else sorted(os.listdir(call.keep_scratch))[:5]
+            with suppress(FileNotFoundError):
+                os.rename(call.keep_scratch, self._new_trash())
+        return CallAnswer(tuple(outcome), output, left, is_last)
+
+    def _move_files(self, keep: str, started_at: float) -> bool:
+        """Moves what an ended task has written to the directory `keep`. Returns whether there was anything."""
         if self._project is not None:
             self._project.clean(time() - started_at)
         if self._prepared_in_project:
             self._prepared_in_project.share_with_first_call(self.scratch)
-        left_files = self._renew_scratch(task.keep_scratch)
+        left_files = self._renew_scratch(keep)
         if self._prepared:
-            left_files |= self._prepared.share_with_first_call(task.keep_scratch)
-        if left_files and task.keep_scratch:  # Resolving the paths would slow down all short calls.
-            self._leave(task.keep_scratch)
-        self._say("ended", ref, tuple(outcome), usage, started_at, time(), wrote, left_files)
+            left_files |= self._prepared.share_with_first_call(keep)
+        if left_files and keep:  # Resolving the paths would slow down all short calls.
+            self._leave(keep)
+        return left_files
 
     def _warn(self, task: WorkerTask, warning: str, kind: Literal["dropped", "warning"]) -> None:
         """Adds to the attempt's warnings, through the agent, and to its stderr.
@@ -306,7 +357,7 @@ class Worker:
             value = self._call(task)
             if clients := sys.modules.get("depalma.client.process.lifetime"):
                 clients.send_all()  # what the task has submitted and not waited for
-            return outcomes.pack(self.root, *results.dump_pieces(value))
+            return (self._pilot or outcomes).pack(self.root, *results.dump_pieces(value))
         except BaseException as problem:  # SystemExit too: it ends the task, not the worker
             if os.getpid() != self.pid:
                 os._exit(1)

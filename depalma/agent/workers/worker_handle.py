@@ -7,7 +7,7 @@ import contextlib
 import marshal
 import os
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -100,8 +100,12 @@ class WorkerHandle:
         argument: tuple[bytes | None, str, int, str, str],
         variables: dict[str, str],
         job: tuple[Any, ...] | None,
+        sockets: Sequence[int] = (),
     ) -> bool:
-        """Sends one attempt, with its job if the worker does not know it. Returns whether there was room."""
+        """Sends one attempt, with its job if the worker does not know it. Returns whether there was room.
+
+        `sockets` has that of a pilot, which is closed here.
+        """
         value, path, item, inputs, keep_scratch = argument
         task = WorkerTask(
             *attempt.ref,
@@ -116,9 +120,15 @@ class WorkerHandle:
             attempt.argument.source_results,
         )
         try:
-            self.near.send(marshal.dumps((tuple(task), job)))
+            if sockets:
+                socket.send_fds(self.near, [marshal.dumps((tuple(task), job))], sockets)
+            else:
+                self.near.send(marshal.dumps((tuple(task), job)))
         except BlockingIOError:
             return False
+        finally:
+            for descriptor in sockets:
+                os.close(descriptor)
         if job is not None:
             self.jobs[attempt.job.key] = None
             if len(self.jobs) > _JOBS:

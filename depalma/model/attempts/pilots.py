@@ -24,6 +24,11 @@ class CallCounts(Struct, frozen=True, array_like=True, gc=False):
     failed: int = 0
     last_failures: tuple[str, ...] = ()  #: one line each, the newest last
 
+    def with_failure(self, error: str) -> CallCounts:
+        """Returns the counts with one more call, which has failed with this error or traceback."""
+        line = error.strip().rpartition("\n")[2][:200]
+        return CallCounts(self.succeeded, self.failed + 1, (*self.last_failures, line)[-KEPT_FAILURES:])
+
 
 def program_of(spec: JobSpec) -> str:
     """Returns the name of the program that a job of pilots belongs to. The rest of the field tells its jobs apart."""
@@ -31,7 +36,7 @@ def program_of(spec: JobSpec) -> str:
 
 
 def option_needing_log(spec: JobSpec) -> str:
-    """Returns the keyword of an option that works only for calls that are tasks of their own; empty if there is none."""
+    """Returns the keyword of an option that needs each call to be a task of its own; empty if there is none."""
     options = {
         "outputs": spec.outputs,
         "checkpoint": spec.checkpoint,
