@@ -60,6 +60,7 @@ from depalma.master.leader.context import CommandRefused
 from depalma.master.leader.kept_files import KeptFiles
 from depalma.master.leader.known_masters import known_masters, urls
 from depalma.master.leader.leader_services import LeaderServices
+from depalma.master.leader.programs import Programs
 from depalma.master.leader.rates import Rates
 from depalma.master.leader.retention import JobRetention
 from depalma.master.leader.reuse.comparison import Comparer
@@ -271,6 +272,11 @@ class Master:
     def kept_files(self) -> KeptFiles:
         """Stores the files of kept jobs."""
         return self._leader_services.kept_files
+
+    @property
+    def programs(self) -> Programs:
+        """The programs whose calls skip the log."""
+        return self._leader_services.programs
 
     def free_capacity(self) -> dict[str, HostOffer]:
         """Returns the free capacity of all hosts that are connected to this master."""

@@ -17,6 +17,7 @@ from depalma.master.jobarchive.archive import JobArchive
 from depalma.master.leader.agent_sessions import AgentSessions
 from depalma.master.leader.change_notifier import ChangeNotifier
 from depalma.master.leader.kept_files import KeptFiles
+from depalma.master.leader.programs import Programs
 from depalma.master.leader.rates import Rates
 from depalma.master.leader.reuse.comparison import Comparer
 from depalma.master.scheduler.candidates import HostOffer
@@ -56,6 +57,10 @@ class Services(Protocol):
     @property
     def kept_files(self) -> KeptFiles:
         """Stores the files of kept jobs; only that of a leader does."""
+
+    @property
+    def programs(self) -> Programs:
+        """The programs whose calls skip the log; only a leader knows any."""
 
     def free_capacity(self) -> dict[str, HostOffer]:
         """Returns the free capacity of all hosts that are connected to this master."""

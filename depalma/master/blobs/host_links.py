@@ -22,6 +22,7 @@ from depalma.model.data.manifests import Manifest
 from depalma.model.protocols.blobs import (
     LEG_S,
     Admit,
+    AdmitProgram,
     Allow,
     Call,
     Holding,
@@ -369,8 +370,8 @@ class HostLinks:
         finally:
             prolonging.cancel()
 
-    async def admit(self, link: HostLink, order: Admit) -> Introduction:
-        """Tells a host to accept a ticket, a one-blob password for a direct transfer, and returns how to reach it.
+    async def admit(self, link: HostLink, order: Admit | AdmitProgram) -> Introduction:
+        """Tells a host to accept a ticket, a password for one blob or one program, and returns how to reach it.
 
         The introduction is empty if the host does not answer.
         """

@@ -25,6 +25,7 @@ from depalma.master.leader.host_reconciler import HostReconciler
 from depalma.master.leader.kept_files import KeptFiles
 from depalma.master.leader.kept_workers import end_private_workers, unneeded_workers
 from depalma.master.leader.leases import Leases
+from depalma.master.leader.programs import Programs
 from depalma.master.leader.retention import JobRetention
 from depalma.master.leader.reuse.service import ReuseService
 from depalma.master.leader.stalls import IdleJobs, LaggingHosts
@@ -73,6 +74,7 @@ class LeaderServices:
         self._webhook_deliveries = WebhookDeliveries(context, self._ended)
         self._file_tasks = FileTasks(context, self._ended)
         self.kept_files = KeptFiles(context, self._ended)
+        self.programs = Programs(context)
         self._tasks: list[asyncio.Task[None]] = []
         self._killed: set[int] = set()  #: cancelled jobs whose kills were sent
 
@@ -82,6 +84,7 @@ class LeaderServices:
         self._context.rates.begin()
         self._host_reconciler.begin()
         self.sessions.health.begin()
+        self.programs.begin()
         checkpoint_search = self.sessions.review.missing_data.search
         checkpoint_search.begin()
         self._tasks = [
@@ -119,6 +122,7 @@ class LeaderServices:
         self._webhook_deliveries.end()
         self._file_tasks.end()
         self.kept_files.end()
+        self.programs.end()
         self.sessions.close_all()
 
     def _ended(self, task: asyncio.Task[None]) -> None:
@@ -169,6 +173,7 @@ class LeaderServices:
                 self.sessions.environments.wake()
             self.sessions.suspensions.changed(job_id)  # after the kill, so that no cancelled task is resumed first
         self.reuse.changed(changes)
+        self.programs.changed(changes)
         if changes.masters:
             self.sessions.tell_masters()
         self._host_reconciler.changed(changes.hosts)
@@ -205,6 +210,7 @@ class LeaderServices:
             await asyncio.gather(*map(self._propose, self._silent_hosts()))
             await asyncio.gather(*map(self._propose, self.sessions.health.look()))
             await asyncio.gather(*map(self._propose, self._host_reconciler.copied_drains()))
+            await asyncio.gather(*map(self._propose, self.programs.close_abandoned()))
             self._host_reconciler.reconcile_all()
             for session in self.sessions.connected():
                 end_private_workers(session, self._context.state)

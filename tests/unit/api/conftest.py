@@ -39,6 +39,7 @@ from depalma.master.leader.context import CommandRefused
 from depalma.master.leader.host_capacity import HostCapacity
 from depalma.master.leader.kept_files import KeptFiles
 from depalma.master.leader.leases import Leases
+from depalma.master.leader.programs import Programs
 from depalma.master.leader.rates import Rates
 from depalma.master.leader.reuse.comparison import Comparer
 from depalma.master.state.cluster_state import ClusterState
@@ -150,6 +151,8 @@ class OneMaster:
         self.sessions = AgentSessions(self, Leases(lease_times(10, 0.25)))
         self.comparer = Comparer(self, self.sessions.queries)
         self.kept_files = KeptFiles(self, lambda task: task.cancelled() or task.result())
+        self.programs = Programs(self)
+        self.programs.begin()
         self.barriers = 0
         self.trust = None
         self.free_capacity = HostCapacity(self, self.sessions).now
@@ -200,6 +203,7 @@ class OneMaster:
         self.audit.take(changes.audited)
         self.archive.take(changes.forgotten)
         self.history.changed(changes.jobs)
+        self.programs.changed(changes)
         self.blobs.referenced.changed(changes.jobs, changes.forgotten)
         self.notifier.publish([*keys, *([HOSTS] if changes.hosts else []), *([CODE] if changes.code else [])])
         if isinstance(outcome, RefusedCommand):
@@ -211,6 +215,7 @@ class OneMaster:
 
     def stop_leading(self, leader: str | None = None) -> None:
         self.replica.is_leader, self.replica.leader_id = False, leader
+        self.programs.end()
         self.notifier.publish([LEADER])
 
 
