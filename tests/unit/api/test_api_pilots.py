@@ -40,7 +40,7 @@ def host(bench: Bench, name: str, *, answers: bool = True) -> list[AdmitProgram]
 
 def pilots(bench: Bench, count: int = 2, of: str = "p.1", **spec: Any) -> int:
     job = bench.submit(kind="function", argv=(), function="m:f", open=True, count=0, pilots_of=of, **spec)
-    bench.master.apply(AddTasks("", job, count, Payload(items.pack([b""] * count)), time.time()))
+    bench.master.apply(AddTasks("", job, Payload(items.pack([b""] * count)), count, time.time()))
     return job
 
 
