@@ -43,7 +43,7 @@ from depalma.client.methods.users import UsersMethods
 from depalma.client.methods.webhooks import WebhookMethods
 from depalma.client.process import lifetime
 from depalma.client.results import download as result_download
-from depalma.client.results.task_outcome import Downloaded, error_of, value_of
+from depalma.client.results.task_outcome import error_of, value_of
 from depalma.client.sessions import exec
 from depalma.client.sessions.exec import ExecResult
 from depalma.client.submission import map_jobs, option_checks, sources, specs, submitting
@@ -61,6 +61,7 @@ from depalma.model.protocols.results import TaskResult
 from depalma.model.submission.reuse import ReuseForecast
 from depalma.model.task_states import CUT_SHORT_STATES
 from depalma.shipping.pickling import Nested
+from depalma.shipping.results import Data
 
 if TYPE_CHECKING:
     from depalma.client.forwarding.port_forward import PortForward
@@ -534,11 +535,11 @@ class AsyncTaskHandle(TaskOutcome):
 
     async def error(self) -> Exception | None:
         """Returns what `result` would raise."""
-        return None if self.state == "succeeded" else error_of(self.job_id, *await self._download())
+        return None if self.state == "succeeded" else error_of(self.job_id, self._result, await self._download())
 
     async def result(self) -> Any:
         """Returns what the function returned (a command: its exit code). Errors: see `TaskHandle.result`."""
-        return value_of(self.job_id, *await self._download())
+        return value_of(self.job_id, self._result, await self._download())
 
     async def run_here(self) -> Any:
         """Runs the task's call again in this thread, while its event loop waits. See `TaskFuture.run_here`."""
@@ -552,8 +553,9 @@ class AsyncTaskHandle(TaskOutcome):
 
         return await self._client._run_in_thread(fetch_outputs(self.id, folder, force=force))
 
-    async def _download(self) -> Downloaded:
-        return await self._client._run(result_download.download(self.job_id, self._result))
+    async def _download(self) -> Data | None:
+        payload = self._result.result
+        return None if payload is None else await self._client._run(result_download.blob(payload))
 
 
 class _FutureOnDemand(AsyncTaskFuture):

@@ -12,8 +12,6 @@ from depalma.client import api_call
 from depalma.client.api_call import ApiCall
 from depalma.client.decoding import decoded
 from depalma.client.http.connections import ConnectionPool
-from depalma.client.results.download import download
-from depalma.client.results.task_outcome import error_of
 from depalma.client.routes import jobs as job_routes
 from depalma.client.transfers import blobs, trees
 from depalma.common.files import merging, task_files, walker
@@ -22,7 +20,6 @@ from depalma.errors import HostMismatch, Rejected
 from depalma.model import Payload
 from depalma.model.api.job_views import StoredCall
 from depalma.model.attempts import in_task
-from depalma.model.protocols.results import TaskResult
 from depalma.shipping import bundle, replay, results
 
 #: The call gets none of these, or it could act as a task, also as the one from which `run_here` was called.
@@ -62,13 +59,9 @@ def _fetch(task: str, root: str) -> ApiCall[replay.Call]:
         raise Rejected(f"the code or data of task {task} are no longer kept: {why}", code="result_gone") from None
     table: dict[int, bytes | str] = {}
     for source in call.sources:
-        known = TaskResult(source.task, "succeeded", result=source.result, on_host_only=source.on_host_only)
-        ended, data = yield from download(source.job, known)
-        if ended.state != "succeeded" or data is None:  # It was lost, and has failed when it was computed again.
-            raise error_of(source.job, ended, data)
         table[source.key] = source.result.digest or source.result.inline
         if source.result.digest:
-            (cache / source.result.digest).write_bytes(data)
+            yield from _save(source.result, cache / source.result.digest)
     for digest in call.code:
         bundle.unpack((cache / digest).read_bytes(), f"{root}/{digest}")
     bundles = [f"{root}/{digest}" for digest in call.code]

@@ -29,6 +29,7 @@ from depalma.master.state.commands.base import Origin
 from depalma.master.state.handlers.table import handler
 from depalma.upgrades.host_sentences import problem_in
 from depalma.upgrades.mail_sentences import says_dropped
+from depalma.upgrades.results_on_hosts import RecomputeResult
 from depalma.upgrades.values import upgraded
 
 
@@ -59,13 +60,15 @@ class _AssignNested(LogCommand, frozen=True, tag="task.assign_nested"):
 class _EntryOfRelease7(LogEntry, frozen=True, tag="0.7"):
     """An entry of 0.7, whose commands have today's form."""
 
+    command: AnyLogCommand | RecomputeResult
+
 
 #: Kinds that have become one with another.
 _MERGED_KINDS = (_AppendCode, _RetryWithDependents, _AssignNested)
-FORMER_KINDS: tuple[type[LogCommand], ...] = (RaiseFeatureLevel, *_MERGED_KINDS)
+FORMER_KINDS: tuple[type[LogCommand], ...] = (RaiseFeatureLevel, RecomputeResult, *_MERGED_KINDS)
 _ARRAY_32 = b"\xdd"
 _command: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(
-    AnyLogCommand | RaiseFeatureLevel | _AppendCode | _RetryWithDependents | _AssignNested
+    AnyLogCommand | RaiseFeatureLevel | RecomputeResult | _AppendCode | _RetryWithDependents | _AssignNested
 )
 _origin = msgspec.msgpack.Decoder(Origin)
 _entry_of_release_7 = msgspec.msgpack.Decoder(_EntryOfRelease7)

@@ -144,7 +144,7 @@ class JobLoad:
                 if record is None or record.state != "succeeded":
                     continue
                 ref = (job.id, index, record.attempt)
-                if ref not in executions.succeeded or record.result != result_of(ref, durable=job.spec.durable):
+                if ref not in executions.succeeded or record.result != result_of(ref):
                     found.append(f"I2: {ref} is recorded as succeeded with {record.result}, but did not")
                 elif executions.newest[ref[:2]] != record.attempt:
                     found.append(f"I4: {ref} is recorded, but attempt {executions.newest[ref[:2]]} ran after it")

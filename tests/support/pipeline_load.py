@@ -1,12 +1,10 @@
-"""Simulated pipelines: tasks take the results of earlier ones, while hosts lose the results that only they have."""
+"""Simulated pipelines: tasks take the results of earlier ones."""
 
 from __future__ import annotations
 
 import pickle
 from random import Random
 
-from depalma.agent.core import events as ev
-from depalma.agent.core.needs import BlobNeed
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import SubmitJob
 from depalma.master.state.machine import ClusterStateMachine
@@ -15,7 +13,6 @@ from depalma.model import JobSpec
 from depalma.model.submission.sources import SAME_SUBMISSION, Source, SourceGroup
 from depalma.testing.cluster import SimCluster, Violation
 from tests.support.sim_processes import SURE
-from tests.support.sim_results import attempt_of
 from tests.support.single_call_load import SingleCallLoad
 
 #: More would not end in the time that a run has after its last fault.
@@ -39,8 +36,6 @@ class PipelineLoad(SingleCallLoad):
         if not self.active:
             return
         self.cluster.timeline.after(0.1, self._go_on)
-        if self.random.random() < 0.2:
-            self._wipe_a_disk()
         for master in self.hosts.masters.leaders():
             stages = [job for job in master.state.jobs.values() if job.spec.sources]
             if sum(not job.is_final for job in stages) < _MOST_UNFINISHED:
@@ -57,14 +52,8 @@ class PipelineLoad(SingleCallLoad):
             function=random.choice([SURE, SURE, "pkg:f"]),
             count=2,
             sources=groups if earlier else groups[1:],
-            durable=random.random() < 0.4,
             lost_retries=1000,
         )
-
-    def _wipe_a_disk(self) -> None:
-        agent = self.random.choice(self.hosts.agents)
-        for digest in sorted(self.hosts.executions.results.disks.pop(agent.name, ())):
-            agent.tell(ev.Evicted(BlobNeed(digest)))
 
     def judge(self) -> None:
         """Raise Violation if a guarantee does not hold."""
@@ -79,11 +68,15 @@ class PipelineLoad(SingleCallLoad):
         for ref, table in executions.source_results.items():
             job = state.jobs[ref[0]]
             wanted = {one.key: (one.job, one.task) for one in job.sources.of_task(ref[1])} if job.sources else {}
-            given = {key: attempt_of(result) for key, result in pickle.loads(table).items()} if table else {}
+            given = {key: _attempt_of(result) for key, result in pickle.loads(table).items()} if table else {}
             if {key: attempt[:2] for key, attempt in given.items()} != wanted:
                 raise Violation(f"{ref} began with the results of {given}, and its sources are {wanted}")
             if not executions.succeeded.issuperset(given.values()):
                 raise Violation(f"{ref} began with the results of {given}, which did not all succeed")
+
+
+def _attempt_of(result: bytes) -> tuple[int, ...]:
+    return tuple(map(int, result.split(b".")))
 
 
 def _check_causes(state: ClusterState) -> None:

@@ -316,8 +316,7 @@ class SimAgent:
                 what = executor if processes.is_worker(executor) else line[0].ref if line else 0
                 monitor(partial(processes.suspend, what, isinstance(action, ev.Suspend)))
             case ev.Prepare(need):
-                running = [agent.name for agent in self.hosts.agents if agent.core is not None]
-                self.tell(self.hosts.executions.results.fetch(self.name, need, running))
+                self.tell(ev.Prepared(need))
             case ev.Signal(ref):
                 monitor(partial(processes.warned.add, ref))
             case ev.LetSave(ref):
@@ -340,8 +339,6 @@ class SimAgent:
                 if send:
                     self._send(protocol.Reports(reports))
             case ev.Upload(attempt=ref):
-                if not action.durable:
-                    self.hosts.executions.results.disks[self.name].add(action.digest)
                 self._hand_over(ref)
             case ev.SendReports(reports):
                 self._send(protocol.Reports(reports))

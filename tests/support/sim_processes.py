@@ -20,7 +20,6 @@ from depalma.model.output.tail import OutputTail
 from depalma.testing.clock import SkewedClock, Timeline
 from depalma.testing.cluster import Violation
 from tests.support.sim_checkpoints import CheckpointChecker
-from tests.support.sim_results import SimResults, large_result_of
 
 #: tasks that call this function never fail
 SURE = "pkg:sure"
@@ -30,9 +29,9 @@ LONG = "long"
 KILLED_WITHIN_S = 0.02
 
 
-def result_of(ref: AttemptRef, *, durable: bool = True) -> Payload:
+def result_of(ref: AttemptRef) -> Payload:
     """The result of an attempt, which differs for each attempt."""
-    return Payload(inline=b"%d.%d.%d" % ref) if durable else large_result_of(ref)
+    return Payload(inline=b"%d.%d.%d" % ref)
 
 
 class ExecutionChecker:
@@ -45,7 +44,6 @@ class ExecutionChecker:
         self.succeeded: set[AttemptRef] = set()
         self.begun = 0
         self.checkpoints = CheckpointChecker()
-        self.results = SimResults()
         self.source_results: dict[AttemptRef, bytes] = {}  #: what each attempt began with
 
     def begin(self, ref: AttemptRef) -> None:
@@ -389,7 +387,7 @@ class SimProcesses:
     def _report(self, attempt: ev.LocalAttempt, outcome: str) -> Report:
         wall = self._wall()
         tail = OutputTail() if attempt.ref[1] % 4 == 3 else None  # one in four has more output than fits into a report
-        result = result_of(attempt.ref, durable=attempt.job.spec.durable)
+        result = result_of(attempt.ref)
         report = Report(*attempt.ref, outcome, 0, result=result, started_at=wall - 0.02, finished_at=wall)
         return msgspec.structs.replace(report, tail=tail)
 

@@ -102,7 +102,6 @@ class AttemptBook:
             return
         attempt.state = "uploading"
         self.uploading[attempt.ref] = report
-        durable = attempt.job.spec.durable or report.outcome != "succeeded"  # an exception cannot be computed again
         # After a planned move, the next attempt writes the outputs anew. A machine that shuts down is no such move.
         is_superseded = report.outcome == "moved" and attempt.job.spec.restartable and not agent_stops
         named = () if is_superseded else attempt.outputs
@@ -117,7 +116,6 @@ class AttemptBook:
                 due,
                 directory,
                 commits,
-                durable,
                 named,
                 may_lack,
                 blames,

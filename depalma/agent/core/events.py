@@ -562,7 +562,6 @@ class Upload(Action, frozen=True):
     tail: bool = False
     directory: DirectoryReport | None = None  #: if the files of its scratch directory are to be kept
     checkpoint: bool = False  #: make a version of its checkpoint directory first
-    durable: bool = True  #: False: the result stays on this host
     named_files: tuple[str, ...] = ()  #: patterns of its outputs; what is not uploaded of them stays on this host
     may_lack_outputs: bool = False  #: another member of its gang may write them, which the masters check
     blames_neighbours: bool = False  #: it has failed on a shared card, so first look whether another task is at fault

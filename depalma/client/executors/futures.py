@@ -15,14 +15,13 @@ from __future__ import annotations
 import itertools
 import pickle
 import threading
-import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, InvalidStateError
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 from depalma.client.functions import ItemOfJob
-from depalma.client.results.task_outcome import Downloaded, pool_error, value_of
+from depalma.client.results.task_outcome import pool_error, value_of
 from depalma.errors import DepalmaError, JobCancelled
 from depalma.model import Payload
 from depalma.model.protocols.results import TaskResult
@@ -49,8 +48,8 @@ _keys = itertools.count()
 #: Runs `then(data)` with a payload's bytes (None without payload), in another thread if they must be fetched;
 #: or `fail(error)` if they cannot be had.
 WithData = Callable[[Payload | None, Callable[[Data | None], None], Callable[[BaseException], None]], None]
-#: Takes a job, the result of one of its tasks and a timeout, and returns the result with its bytes.
-Download = Callable[[int, TaskResult, float | None], Downloaded]
+#: Returns the bytes of a payload; None without payload.
+Download = Callable[[Payload | None], Data | None]
 
 
 class ResultFetcher(Protocol):
@@ -67,19 +66,18 @@ class _RemoteValue:
     """The value of a future that is done, which stays on the cluster until the program asks for it."""
 
     def __init__(self, job: int, result: TaskResult, download: Download, *, original: bool) -> None:
-        self._download = partial(download, job, result)
-        self._job = job
+        self._download = download
+        self._job, self._result = job, result
         self._original = original  #: errors are those that the function raised, and not JobFailed
         self._values: list[Any] = []  #: Threads that ask at once each download it, and all return the first.
 
-    def get(self, timeout_s: float | None) -> Any:
+    def get(self) -> Any:
         """Downloads and unpickles the value the first time, and returns it.
 
         After an error the next call tries again.
         """
         if not self._values:
-            result, data = self._download(timeout_s)
-            value, error = _unpickled(self._job, result, data, self._original)
+            value, error = _unpickled(self._job, self._result, self._download(self._result.result), self._original)
             if error is not None:
                 raise error
             self._values.append(value)
@@ -195,15 +193,14 @@ class TaskFuture(Future[R], FutureArgument):
     def result(self, timeout: float | None = None) -> R:
         """Returns what the function returned. Errors: the task's, CancelledError, TimeoutError.
 
-        A large value is downloaded only now if the future is a job's, an argument of another call, or not `durable`.
+        A large value is downloaded only now if the future is a job's, or an argument of another call.
         """
         self._refuse_parents()
-        began = time.monotonic()
         try:
             value = super().result(timeout)
             if type(value) is _RemoteValue:
                 remote: Any = value
-                value = remote.get(None if timeout is None else began + timeout - time.monotonic())
+                value = remote.get()
             return value
         finally:
             del self  # or the traceback of its exception would keep it alive
@@ -256,8 +253,7 @@ class TaskFuture(Future[R], FutureArgument):
         payload = result.result
         if payload is not None and result.state == "succeeded":
             self._small_result = payload.inline
-            is_intermediate = self._is_argument and payload.size_bytes >= _INTERMEDIATE_BYTES
-            if download is not None and (result.on_host_only or is_intermediate):
+            if download is not None and self._is_argument and payload.size_bytes >= _INTERMEDIATE_BYTES:
                 self._leave_remote(result, download, original)
                 return
         with_data(payload, partial(self._arrived, result, original), self.fail)
@@ -450,12 +446,8 @@ class MapFuture(TaskFuture[Any]):
 
         Errors: as `result`.
         """
-        began = time.monotonic()
-        arrived = self.result(timeout_s)
-        if callable(arrived):
-            arrived = arrived(None if timeout_s is None else began + timeout_s - time.monotonic())
-        result, data = arrived
-        value, error = _unpickled(self._job, result, data, True)
+        result, data = self.result(timeout_s)
+        value, error = _unpickled(self._job, result, data() if callable(data) else data, True)
         if error is not None:
             raise error
         return value
@@ -466,7 +458,7 @@ class MapFuture(TaskFuture[Any]):
 
     def _leave_remote(self, result: TaskResult, download: Download, original: bool) -> None:
         """Completes the future with a function that downloads the result, which `take` calls."""
-        self._complete(self.set_result, partial(download, self._job, result))
+        self._complete(self.set_result, (result, partial(download, result.result)))
 
 
 class JobTaskFuture(TaskFuture[R]):

@@ -80,14 +80,14 @@ class TaskHandle(TaskOutcome):
         """What `result` would raise."""
         if self.state == "succeeded":
             return None
-        return error_of(self.job_id, *self._core.download(self.job_id, self._result))
+        return error_of(self.job_id, self._result, self._core.download(self._result.result))
 
     def result(self) -> Any:
         """Returns what the function returned (a command: its exit code).
 
         Errors: JobFailed (the remote exception is its cause), JobTimeout, JobLost, JobCancelled, TaskPruned.
         """
-        return value_of(self.job_id, *self._core.download(self.job_id, self._result))
+        return value_of(self.job_id, self._result, self._core.download(self._result.result))
 
     def run_here(self) -> Any:
         """Runs the task's call again in this process, and returns its value. See `TaskFuture.run_here`."""

@@ -35,10 +35,8 @@ class JobResults:
         """Stores results that have arrived, and wakes the waiters."""
         with self._changed:
             for result in results:
-                earlier = self.by_index.get(result.task)
                 self.by_index[result.task] = result
-                if earlier is None or not earlier.on_host_only:  # A recomputed result is not yielded twice.
-                    self.order.append(result)
+            self.order += results
             awaited = [result for result in results if result.task in self.futures] if self.futures else ()
         self._tell()
         for result in awaited:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any
 
 from depalma.client.results.combined_errors import CombinedFailure, combined
 from depalma.client.results.remote_errors import remote_exception
@@ -21,13 +21,6 @@ from depalma.model.task_states import CUT_SHORT_STATES, STATES, states_of
 from depalma.shipping import results
 from depalma.shipping.exception_parts import add_note, message_of, name_of, set_field
 from depalma.shipping.results import Data
-
-
-class Downloaded(NamedTuple):
-    """How a task has ended, and the bytes of its value or exception."""
-
-    result: TaskResult
-    data: Data | None
 
 
 def value_of(job: int, result: TaskResult, data: Data | None) -> Any:

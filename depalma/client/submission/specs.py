@@ -21,6 +21,7 @@ from depalma.client.submission.job_inputs import split_inputs
 from depalma.common.files import whole_files
 from depalma.model import JobSpec
 from depalma.model.attempts import hash_seeds
+from depalma.model.attempts.pilots import ONLY_CALLS_SKIP_THE_LOG
 from depalma.model.software.function_names import name_of
 from depalma.model.submission.job_names import default_name
 from depalma.shipping import log_levels
@@ -46,6 +47,8 @@ def fields(options: Mapping[str, Any], also: Iterable[str] = (), **further: Any)
     if unknown := sorted(map(str, options.keys() - _JOB_KEYWORDS)):
         from difflib import get_close_matches
 
+        if options.get("durable") is False:
+            raise TypeError(ONLY_CALLS_SKIP_THE_LOG)
         allowed = sorted({*_JOB_KEYWORDS, *also, *further})
         near = get_close_matches(unknown[0], allowed, 1, 0.7)
         advice = f"did you mean {near[0]!r}?" if near else f"allowed: {', '.join(allowed)}"
@@ -79,6 +82,8 @@ def function_fields(options: Mapping[str, Any], also: Iterable[str] = ()) -> dic
         if name in own and not isinstance(own[name], bool | None):
             raise bad_option(name, own[name], "True, False or None" if name == "echo" else "True or False")
     own.pop("echo", None)  # It concerns only this client.
+    if not own.pop("durable", True):  # Those that allow it have taken it out.
+        raise ValueError(ONLY_CALLS_SKIP_THE_LOG)
     values = fields(of_any_job, (*_OF_FUNCTIONS, *also), **own)
     if levels := log_levels.of_caller():
         values["log_levels"] = levels

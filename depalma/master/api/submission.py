@@ -17,6 +17,7 @@ from depalma.master.api.problems import Problem, bad_field
 from depalma.master.blobs.service import BlobService, UnknownBlob, is_digest
 from depalma.master.state.handlers.validation import spec_problem
 from depalma.model import INLINE_LIMIT_BYTES, MAX_TASKS, JobSpec, Payload
+from depalma.model.attempts.pilots import ONLY_CALLS_SKIP_THE_LOG
 from depalma.model.data.attachments import NOTHING, Table, attached_to, digests_in, table_of
 from depalma.model.data.digests import is_chunked
 from depalma.model.data.job_paths import SlurmScript
@@ -45,6 +46,8 @@ async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
 
     Errors: Problem bad_field, unknown_blob; NoMajority.
     """
+    if not spec.durable:
+        raise Problem("bad_field", ONLY_CALLS_SKIP_THE_LOG)
     if spec.sources and spec.hosts:
         # The state refuses this too, but speaks of a gang, which the user has not asked for.
         raise Problem("bad_field", "a job with `hosts` cannot take futures as arguments: pass their result() instead")

@@ -17,11 +17,10 @@ from typing import IO, NamedTuple
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.jobs import Job
 from depalma.master.state.snapshot.new_cluster import blobs_of, blobs_of_job
-from depalma.master.state.task_states import SUCCEEDED
 from depalma.model import JobSpec, Payload
 from depalma.model.data.attachments import Attached, Table, digests_in
-from depalma.model.data.digests import is_chunked
 from depalma.upgrades.attachments import table_in_payload
+from depalma.upgrades.results_on_hosts import transient_results
 
 
 class NeededPayload(NamedTuple):
@@ -55,21 +54,8 @@ def payloads_of_spec(spec: JobSpec) -> list[NeededPayload]:
     return [NeededPayload(payload, stated=stated) for payload, stated in payloads if payload is not None]
 
 
-def transient_results(job: Job) -> Iterator[str]:
-    """Yields the digests of a job's results that stay on their hosts and may be lost.
-
-    It yields "" for each other task, so that the caller can pause during a long scan.
-    """
-    if job.spec.durable:
-        return
-    for index, task_state in enumerate(bytes(job.states), job.first):
-        outcome = job.outcome(index) if task_state == SUCCEEDED else None
-        digest = outcome.result.digest if outcome is not None and outcome.result is not None else ""
-        yield digest if is_chunked(digest) else ""
-
-
 def durable_blobs_of(state: ClusterState) -> set[str]:
-    """Returns the blobs that the state names, without the results that may be lost."""
+    """Returns the blobs that the state names, without the results that old jobs have left on their hosts."""
     transient = {digest for job in state.jobs.values() for digest in transient_results(job) if digest}
     for job in state.jobs.values() if transient else ():
         transient -= set(blobs_of_job(job)).difference(transient_results(job))  # another job may have an equal one

@@ -9,7 +9,7 @@ from itertools import chain, islice
 from typing import Final, NamedTuple, Protocol
 
 from depalma.common.blob_files.errors import BadBlob, UnknownBlob
-from depalma.master.blobs.attached import NeededPayload, payloads_of_job, payloads_of_spec, transient_results
+from depalma.master.blobs.attached import NeededPayload, payloads_of_job, payloads_of_spec
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.jobs import Job
 from depalma.master.state.snapshot.new_cluster import blobs_of_code, blobs_of_job, blobs_of_spec, printed_blobs_of_job
@@ -18,6 +18,7 @@ from depalma.model.data.attachments import Attached, Table
 from depalma.model.data.digests import is_chunked
 from depalma.model.data.each_file import giver_of
 from depalma.model.jobs import DataVersion, data_versions_of, script_of
+from depalma.upgrades.results_on_hosts import transient_results
 
 #: Tasks that are scanned before other work of the event loop gets a turn.
 _AT_ONCE = 1_000
@@ -55,7 +56,7 @@ class ReferencedBlobs:
         self._state = state
         self._changed: set[int] = set()
         self._by_job: dict[int, set[str]] = {}  #: only jobs that reference a blob are in here
-        self._transient: dict[int, set[str]] = {}  #: by job, the results that only their hosts have
+        self._transient: dict[int, set[str]] = {}  #: by job from before 0.8, the results that only hosts have
         self._printed: dict[int, set[str]] = {}  #: by job, the ends of what its tasks have printed
         self._attached: dict[int, set[str]] = {}  #: by job, the chunked attachments of its calls
         self._for_readers: dict[int, set[str]] = {}  #: by job that has readers, what they may read
@@ -157,7 +158,7 @@ class ReferencedBlobs:
                 yield job, digests.difference(self._transient.get(number, ()), self._printed.get(number, ()))
 
     def durable(self, referenced: set[str]) -> set[str]:
-        """Returns the result of `scan` without the blobs that only jobs with `durable=False` have made."""
+        """Returns the result of `scan` without the blobs that only old jobs with `durable=False` have made."""
         transient = set[str]().union(*self._transient.values())
         if transient:
             for job, digests in self._by_job.items():

@@ -62,10 +62,8 @@ class MissingData:
             return report
         digest = fault.blob
         name = await self._name(job, report.task, digest)
-        if not name.is_durable:
-            # The state has a lost result computed again. While its host is only silent, the lease limits the attempts.
-            is_host_silent = fault.kind == faults.UNPREPARED and self._context.blobs.hosts.awaited(digest)
-            return replace(report, fault=None) if is_host_silent else report
+        if name is None:
+            return report
         if digest not in available:
             available[digest] = await self._may_be_available(digest)
         if _runs_again(job, report.task):
@@ -114,8 +112,8 @@ class MissingData:
                 for position in wait.positions:
                     self._pauses.pause_task(job, position, until_s=-inf)
 
-    async def _name(self, job: Job, index: int, digest: str) -> DataName:
-        """Returns how to describe a blob of a task to its user, and whether the blob was meant to be durable."""
+    async def _name(self, job: Job, index: int, digest: str) -> DataName | None:
+        """Returns how to describe a blob of a task to its user; None if its next attempt will not need that blob."""
         context = self._context
         name = await context.compute(data_name(context.state, job, index, digest))
         if name is not None:
@@ -123,7 +121,7 @@ class MissingData:
         if job.sources is not None:
             await context.blobs.referenced.refresh()
             if digest not in context.blobs.referenced.of_job(job.id):
-                return DataName("a result that is being computed again", is_durable=False)
+                return None  # It is a table of results (task_inputs.py), or a result that was taken back.
         return DataName("the code or data that the task was sent with")
 
     async def _may_be_available(self, digest: str) -> bool:

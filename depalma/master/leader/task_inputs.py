@@ -22,7 +22,7 @@ _PROTOCOL = 5
 
 
 def with_results(state: ClusterState, assignment: Assignment, sources: Iterable[Source]) -> Steps[Assignment | None]:
-    """Returns the assignment with the results of its sources; None if one is not there, as it is computed again.
+    """Returns the assignment with the results of its sources; None if one of them is no longer there.
 
     They have the form that `shipping/source_results.py` reads.
     """

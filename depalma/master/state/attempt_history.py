@@ -55,7 +55,7 @@ NO_SETBACKS = Setbacks()
 def is_setback(outcome: str, fault: Fault | None) -> bool:
     """Returns whether a fault has sent an attempt back to the queue without using a retry.
 
-    A missing blob does not count, because it is waited for, computed again or replaced by another version.
+    A missing blob does not count, because it is waited for, or replaced by another version.
     """
     return (
         outcome in ("returned", "moved")

@@ -95,7 +95,7 @@ class GangRun(Struct, gc=False, array_like=True):
 class Reruns(NamedTuple):
     """The ways in which tasks may still run. `retry`, `submit --like` and the collection of blobs all go by this."""
 
-    in_this_job: bool  #: now, after a retry, or because a result that only its host had is lost
+    in_this_job: bool  #: now, or after a retry
     in_a_copy: bool  #: in a new job that `submit --like` makes
 
 
@@ -230,7 +230,7 @@ class JobRecord:
 
     @property
     def is_final(self) -> bool:
-        """Returns whether the job has ended. A retry or the recomputation of a lost result can revive it."""
+        """Returns whether the job has ended. A retry can revive it."""
         return self.finished_at is not None
 
     @property
@@ -312,17 +312,14 @@ class JobRecord:
     def reruns(self, positions: range | None = None) -> Reruns:
         """Returns how any of the tasks at these positions, or else of the whole job, may still run.
 
-        `in_this_job` means now, after a retry, or to compute a lost result again. `in_a_copy` means in a new job that
-        `submit --like` makes.
+        `in_this_job` means now or after a retry. `in_a_copy` means in a new job that `submit --like` makes.
         """
         if self.removed:
             return Reruns(in_this_job=False, in_a_copy=False)
-        spec = self.spec
-        in_a_copy = self.total == spec.count  # the specification lacks the tasks that were added later
+        in_a_copy = self.total == self.spec.count  # the specification lacks the tasks that were added later
         if self.is_final and sum(self.tally[code] for code in DONE_CODES) == self.total:
-            return Reruns(not spec.durable and not self.cancelled, in_a_copy)
-        # Even a task that has succeeded runs again with its gang, or when its result is lost.
-        if positions is None or self.request.gang or not spec.durable:
+            return Reruns(False, in_a_copy)
+        if positions is None or self.request.gang:  # Even a task that has succeeded runs again with its gang.
             return Reruns(True, in_a_copy)
         return Reruns(self.states.count(SUCCEEDED, positions.start, positions.stop) < len(positions), in_a_copy)
 

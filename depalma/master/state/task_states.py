@@ -73,7 +73,6 @@ _RETRIED_HELD = "RetryJobs, in a job that is held"
 _RETRIED_GANG = "RetryJobs of a cancelled job, or as another one of its gang failed"
 _RETRIED_SUSPENDED = "RetryJobs, in a job that is suspended"
 _BROUGHT_BACK = "RetryJobs of what it waited for"
-_RECOMPUTED = "its result was lost (RecomputeResult, FinishTasks)"
 _WAITS_AGAIN = "RetryJobs of a cancelled job that waits for another one"
 _NO_BEST = "the job whose best task it takes has none"
 _PRUNED = "any end but a success, after ReachRungs or PruneTasks has marked it"
@@ -113,8 +112,8 @@ TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
     ("running", "lost"): _LOST,
     ("assigned", "blocked"): _BACK_OFF,
     ("running", "blocked"): _BACK_OFF,
-    ("succeeded", "blocked"): f"{_GANG}, after a back-off; or {_RECOMPUTED}",
-    ("succeeded", "queued"): f"{_GANG}; RetryJobs; or {_RECOMPUTED}",
+    ("succeeded", "blocked"): f"{_GANG}, after a back-off",
+    ("succeeded", "queued"): f"{_GANG}; RetryJobs",
     ("succeeded", "failed"): "its job ends, and no task has any of the named outputs",
     ("succeeded", "suspended"): "as to queued, in a job that is suspended",
     ("succeeded", "cancelled"): "as to queued, but the result of one of its sources cannot be had any more",

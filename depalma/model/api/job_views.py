@@ -189,7 +189,6 @@ class SourceResult(Struct, frozen=True):
     job: int
     task: int
     result: Payload
-    on_host_only: bool
 
 
 class StoredCall(Struct, frozen=True):

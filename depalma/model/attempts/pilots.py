@@ -15,6 +15,11 @@ if TYPE_CHECKING:
 
 #: The last failures that a pilot reports, and that its job keeps.
 KEPT_FAILURES = 5
+#: Why any other job with `durable=False` is refused.
+ONLY_CALLS_SKIP_THE_LOG = (
+    "durable=False is only for the calls of a running Python program, in executor(), map() and submit(); "
+    "leave it out here"
+)
 
 
 class CallCounts(Struct, frozen=True, array_like=True, gc=False):

@@ -53,4 +53,4 @@ def reuse_problem(spec: JobSpec) -> str:
         return "a reused task would not write the file of --stdout or --stderr; name that file with --output too"
     if spec.terminal:
         return "a task on a terminal cannot be reused, since nobody knows what will be typed"
-    return "" if spec.durable else "a result that is not durable cannot be reused"
+    return "" if spec.durable else "a result that is not durable cannot be reused"  # Old rule: see `JobSpec`.

@@ -33,7 +33,6 @@ from tests.unit.state.fuzzed_values import fuzzed
 from tests.unit.state.job_makers import JobMakers
 from tests.unit.state.join_makers import JoinMakers
 from tests.unit.state.kind_examples import ACCEPTED, REFUSED
-from tests.unit.state.pipeline_makers import recompute
 from tests.unit.state.reuse_makers import reuse
 from tests.unit.state.user_makers import UsersMakers
 from tests.unit.state.webhook_makers import WebhookMakers
@@ -288,7 +287,7 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
             self.host_list, self.group, self.owner, self.owner, self.owner, self.webhook, self.person,
             self.append_code, self.fail_code, self.lag_code, self.steer, self.steer, self.retry, self.resumption,
             rng.choice([self.graph, self.finish]), rng.choice([self.assign, self.exec_session]), self.pass_time,
-            self.data_set, self.cards, lambda: recompute(self), lambda: kept_worker(self), lambda: file_tasks(self),
+            self.data_set, self.cards, lambda: kept_worker(self), lambda: file_tasks(self),
             self.schedule, self.join, self.stand, rng.choice([self.gang, self.assign_gang, self.finish]),
             lambda: reuse(self), self.keep_files,
         ]  # fmt: skip

@@ -96,7 +96,6 @@ ACCEPTED: dict[type[Any], Maker] = {
         "h1", (1, 0, 1), b.fences.get((1, 0, 1), 0), Checkpoint(DIGEST, 9, 1), b.now
     ),
     c.AdoptCheckpoints: lambda b: c.AdoptCheckpoints(1, 0, 0, ((NOTE,),), b.now),
-    c.RecomputeResult: lambda b: c.RecomputeResult((1, 0, 1), b.now),
     c.RequeueTasks: lambda b: c.RequeueTasks(AGAIN, 1, (0,), b.now),
     c.ReachRungs: lambda b: c.ReachRungs("h1", (((1, 0, 1), ((-1, 0.5),)),), b.now),
     c.PruneTasks: lambda b: c.PruneTasks(AGAIN, ((1, 0),), b.now, "ann"),
@@ -194,7 +193,6 @@ REFUSED: dict[type[Any], Maker] = {
     c.QueueMail: lambda b: c.QueueMail(float("nan")),
     c.CommitCheckpoint: lambda b: c.CommitCheckpoint("h1", (1, 0, 1), 0, Checkpoint(DIGEST, 9, 1), b.now),
     c.AdoptCheckpoints: lambda b: c.AdoptCheckpoints(1, 0, 2, ((NOTE,),), b.now),
-    c.RecomputeResult: lambda b: c.RecomputeResult((99, 0, 1), b.now),
     c.RequeueTasks: lambda b: c.RequeueTasks(AGAIN, 99, None, b.now),
     c.ReachRungs: lambda b: c.ReachRungs("nowhere", (), b.now),
     c.PruneTasks: lambda b: c.PruneTasks(AGAIN, ((1, 0), (4, 99)), b.now),

@@ -32,7 +32,7 @@ def step_of_pipelines(fuzzer: Any) -> c.AnyLogCommand:
             fuzzer.pass_time,
         ]
         return rng.choice(others)()
-    return rng.choice([_submit, _add_tasks, recompute, *[_run] * 8])(fuzzer)
+    return rng.choice([_submit, _add_tasks, *[_run] * 8])(fuzzer)
 
 
 def _groups(fuzzer: Any, count: int, *other_jobs: int) -> tuple[SourceGroup, ...]:
@@ -52,7 +52,7 @@ def _spec(fuzzer: Any, *other_jobs: int) -> JobSpec:
     count = rng.choice([1, 2, 4])
     more = fuzzer.more() | {"gang": 0, "retries": 1} if rng.random() < 0.4 else {}
     sources = _groups(fuzzer, count, *other_jobs)
-    return JobSpec(**CALL, count=count, open=rng.random() < 0.3, durable=rng.random() < 0.2, sources=sources, **more)
+    return JobSpec(**CALL, count=count, open=rng.random() < 0.3, sources=sources, **more)
 
 
 def _submit(fuzzer: Any) -> c.AnyLogCommand:
@@ -63,10 +63,6 @@ def _submit(fuzzer: Any) -> c.AnyLogCommand:
 
 def _add_tasks(fuzzer: Any) -> c.AnyLogCommand:
     return c.AddTasks(fuzzer.request(), fuzzer.job_id(), fuzzer.packed(3), 3, fuzzer.bench.now, _groups(fuzzer, 3))
-
-
-def recompute(fuzzer: Any) -> c.AnyLogCommand:
-    return c.RecomputeResult((fuzzer.job_id(), fuzzer.rng.randint(0, 1), fuzzer.rng.randint(1, 2)), fuzzer.bench.now)
 
 
 def _run(fuzzer: Any) -> c.AnyLogCommand:

@@ -6,9 +6,9 @@ import random
 from typing import Any
 
 import pytest
+from depalma.master.state.handlers.lost_results import MOST_LOSSES
 
 from depalma.master.state import commands as c
-from depalma.master.state.handlers.lost_results import MOST_LOSSES
 from depalma.master.state.jobs import Job
 from depalma.master.state.machine import digest_of
 from depalma.master.state.unmet_needs import UnmetNeed

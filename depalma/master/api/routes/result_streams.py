@@ -32,7 +32,6 @@ from depalma.master.api.services import Services
 from depalma.master.blobs.references import owner_of
 from depalma.master.leader.change_notifier import LEADER
 from depalma.master.state.completions import FinishedTask
-from depalma.master.state.handlers.lost_results import is_on_host_only
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.sources import TaskId, cause_of
 from depalma.model.output.tail import OutputTail
@@ -317,7 +316,6 @@ def _task_result(job: Job, index: int, done: FinishedTask) -> TaskResult:
         done.error_code,
         tail,
         leftover_files,
-        is_on_host_only(job, done),
         warnings=done.warnings,
         exception=done.exception,
         has_lacked_result=cause_of(done) is not None,

@@ -12,7 +12,6 @@ from depalma.master.api.problems import Problem
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.routes.archived_jobs import or_archived
 from depalma.master.api.routes.tasks import find_task
-from depalma.master.state.handlers.lost_results import is_on_host_only
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.sources import cause_of
 from depalma.model import JobSpec
@@ -95,7 +94,7 @@ def _result(api: Api, task: str, source: Source) -> SourceResult:
         place = first.task - api.state.jobs.get(first.job, job).first
         advice = f"to debug the call that did not succeed: client.job({first.job})[{place}].run_here()"
         raise Problem("no_result", f"{needs}, which has none; {advice}")
-    return SourceResult(source.key, job.id, source.task, done.result, is_on_host_only(job, done))
+    return SourceResult(source.key, job.id, source.task, done.result)
 
 
 async def no_call(api: Api, request: web.Request, job: Job) -> web.StreamResponse:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from depalma.master.api.best_tasks import best_index, order_of
 from depalma.master.api.blob_download import send_file
-from depalma.master.api.context import Api, now
+from depalma.master.api.context import Api
 from depalma.master.api.permissions import check_job
 from depalma.master.api.problems import Problem, bad_field, shown
 from depalma.master.api.request_parsing import integer, query_choice, query_integer, query_wait_s
@@ -24,8 +24,6 @@ from depalma.master.api.schemas import TaskList
 from depalma.master.blobs.service import UnknownBlob
 from depalma.master.leader.job_outputs import Names, names_of
 from depalma.master.leader.task_failures import with_failures
-from depalma.master.state.commands import RecomputeResult
-from depalma.master.state.handlers.lost_results import is_on_host_only
 from depalma.master.state.jobs import Job
 from depalma.master.state.queries.views import task_view, task_views
 from depalma.master.state.steps import listed
@@ -139,7 +137,7 @@ async def show_archived(api: Api, request: web.Request, job: Job) -> web.StreamR
 
 
 async def result(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns the bytes of a task's result. If it was only on a host and is lost, the task is run again.
+    """Returns the bytes of a task's result.
 
     The result of a function is a pickle, so load it only if you trust the code that ran. The header `Depalma-State` has
     the task's state.
@@ -156,14 +154,7 @@ async def result(api: Api, request: web.Request) -> web.StreamResponse:
     headers = {"Depalma-State": done.state, "Depalma-Index": str(api.state.version)}
     if payload.digest:
         headers |= {"Depalma-Digest": payload.digest, "Depalma-Size": str(payload.size_bytes)}
-        try:
-            return await send_file(api, payload.digest, headers)
-        except UnknownBlob:
-            if not is_on_host_only(job, done):
-                raise
-        # Whoever may read a result may have it computed again, as with a cache.
-        await api.services.execute(RecomputeResult((job.id, index, done.attempt), now()))
-        raise Problem("not_finished", f"the result of task {job.id}.{index} was lost; it is being computed again")
+        return await send_file(api, payload.digest, headers)
     headers["Content-Type"] = "application/octet-stream"
     return web.Response(body=payload.inline, headers=headers)
 

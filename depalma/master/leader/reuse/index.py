@@ -61,11 +61,11 @@ class KeyIndex:
 def _may_have_changed(jobs: Mapping[int, Job], job: Job, index: int) -> bool:
     """Returns whether a task may have got other files or values than its key says.
 
-    A success is final. But a job that has failed may be retried, and a result that is not durable may be computed
-    again, between the comparison of a task and its start.
+    A success is final. But a job that has failed may be retried between the comparison of a task and its start.
     """
     for one in job.spec.after:
         if one.files and one.when != "ok" and (one.job not in jobs or jobs[one.job].done.has_withdrawn):
             return True
+    # Old rule: before 0.8, a result that was only on its host may have been computed again meanwhile.
     sources = [jobs.get(source.job) for source in job.sources.of_task(index - job.first)] if job.sources else []
     return any(source and not source.spec.durable and source.done.has_withdrawn for source in sources)

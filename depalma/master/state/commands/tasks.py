@@ -94,14 +94,6 @@ class AdoptCheckpoints(LogCommand, frozen=True, tag="task.adopt_checkpoints"):
     at: float
 
 
-class RecomputeResult(LogCommand, frozen=True, tag="task.recompute"):
-    """The result of this attempt was only on its host, and is lost: the task runs again. Repeating it changes
-    nothing."""
-
-    attempt: AttemptRef
-    at: float
-
-
 class RequeueTasks(LogCommand, frozen=True, tag="task.requeue"):
     """These tasks of a job (None: all) are to be ended and queued again if they are on a host, at no cost in retries.
     Answers Applied(how many are)."""

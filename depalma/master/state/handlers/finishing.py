@@ -20,12 +20,12 @@ from msgspec.structs import replace
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import Applied, FinishOutcome, FinishTasks, LogCommandRejected
 from depalma.master.state.event_log import MOVED, RETURNED
-from depalma.master.state.handlers import checkpoints, gang_files, lost_results, pruning
+from depalma.master.state.handlers import checkpoints, gang_files, pruning
 from depalma.master.state.handlers.table import handler
 from depalma.master.state.hosts import Host
 from depalma.master.state.job_record import GangRun
 from depalma.master.state.jobs import Attempt, Job
-from depalma.master.state.queue import memory_ranges
+from depalma.master.state.queue import memory_ranges, sources
 from depalma.master.state.queue.dependencies import settle_in_steps
 from depalma.master.state.queue.gangs import gang_of, members
 from depalma.master.state.steps import Steps
@@ -45,7 +45,7 @@ from depalma.model import AttemptRef, Report
 from depalma.model.attempts import faults
 from depalma.model.data.checkpoints import with_checkpoint_problem
 from depalma.model.data.submit_directory import may_repeat_unasked
-from depalma.upgrades import checkpoint_failures
+from depalma.upgrades import checkpoint_failures, results_on_hosts
 from depalma.upgrades.task_sentences import upgrade_history
 
 #: The longest pause between two attempts.
@@ -167,7 +167,10 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | L
                 report = gang_files.with_earlier_loss(job, gang_files.check_outputs(job, report))
             _end_attempt(state, job, attempt, report, _decide(state, job, attempt, report), at, endings)
             if job.sources is not None and report.outcome == "returned":
-                touched.update((yield from lost_results.task_returned(state, job, report, at)))
+                if state.replays_before(8):  # Old rule: a result that was only on its host is computed again.
+                    touched.update((yield from results_on_hosts.task_returned(state, job, report, at)))
+                else:
+                    yield from sources.watch_again(state, job, report.task, at)
             yield
     yield from endings.publish(state, host, at)
     return Applied(FinishOutcome(tuple(recorded), tuple(stale)), state.version)

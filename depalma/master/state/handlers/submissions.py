@@ -86,6 +86,8 @@ def with_graph_ids(spec: JobSpec, first_job: int, last_job: int) -> JobSpec:
 
 def create(state: ClusterState, spec: JobSpec, at: float) -> Job:
     """Creates a job with the next id from a validated spec, and sets its timers. The caller settles the job."""
+    if not spec.durable and not state.replays_before(8):  # It is the run of a schedule from before 0.8.
+        spec = replace(spec, durable=True)
     job = state.jobs[state.next_job] = Job(state.next_job, with_all_files_kept(spec), state.code_index_for(spec), at)
     job.set_submitter(state.authenticated_user)
     # Old rule: the login is not recorded.

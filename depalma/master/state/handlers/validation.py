@@ -267,8 +267,7 @@ def _resumption_problem(spec: JobSpec) -> LogCommandRejected | None:
         if getattr(spec, field) and not spec.restartable:
             return bad_field(field, getattr(spec, field), "only in a restartable job, since it makes tasks run again")
     if not spec.durable and (spec.kind != "function" or spec.gang or not spec.restartable):
-        allowed = "only for restartable functions that are in no gang, since a lost result is computed again"
-        return bad_field("durable", False, allowed)
+        return bad_field("durable", False, "only true")  # Old rule: today the API refuses every such job.
     if spec.checkpoint_exit_code and spec.kind == "function":
         allowed = "only for commands; a function calls depalma.checkpoint()"
         return bad_field("checkpoint_exit_code", spec.checkpoint_exit_code, allowed)

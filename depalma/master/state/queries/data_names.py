@@ -20,7 +20,6 @@ class DataName(NamedTuple):
     kind: str  #: such as `data set` or `its checkpoint`
     remedy: str = "submit the job anew"  #: if the blob is lost
     is_shared: bool = False  #: all tasks of the job need it
-    is_durable: bool = True  #: if False, the cluster makes it again when it is lost
     name: str = ""  #: of a data set; only readers of the job may see it
 
     def words(self, quotes: Quotes) -> str:
@@ -66,7 +65,6 @@ def _product_name(state: ClusterState, job: Job, index: int, digest: str) -> Ste
         for source in sources:
             outcome = outcome_of(state, source)
             if outcome is not None and outcome.result is not None and outcome.result.digest == digest:
-                words = f"the result of task {source.job}.{source.task}"
-                return DataName(words, "submit both tasks anew", is_durable=state.jobs[source.job].spec.durable)
+                return DataName(f"the result of task {source.job}.{source.task}", "submit both tasks anew")
         yield
     return None

@@ -102,8 +102,8 @@ def has_checkpoint(job: Job) -> bool:
 
 def has_results(job: Job) -> bool:
     """Returns whether a job has named outputs, a checkpoint or returned values, whatever became of its other tasks."""
-    has_values = job.spec.kind == "function" and job.spec.durable and job.tally[SUCCEEDED] > 0 and not job.removed
-    return has_values or has_outputs(job) or has_checkpoint(job)
+    has_values = job.spec.kind == "function" and not job.spec.pilots_of and job.tally[SUCCEEDED] > 0
+    return (has_values and not job.removed) or has_outputs(job) or has_checkpoint(job)
 
 
 def kept_jobs(state: ClusterState) -> Steps[list[Job]]:

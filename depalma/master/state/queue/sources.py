@@ -2,14 +2,13 @@
 
 A pipeline must go on when its client or any master dies, so the replicated state does the waiting, and a blocked task
 holds no slot. Passing values through the client would stop the pipeline with that client. A source is always older than
-its task, so there are no cycles. A result that was only on its host is computed again when somebody misses it, and not
-when the host is lost, since most are never needed again (ADR 0043).
+its task, so there are no cycles (ADR 0043).
 
 A group of tasks is blocked while one of its sources has not ended, and is cancelled when one did not succeed. The
 reason of that cancellation names the first cause, however many tasks lie in between.
 
-A source that has succeeded may run again, when its result was lost. Tasks that are queued by then are not searched for.
-They come back from their host without having started, and `watch` blocks them then.
+A success can be taken back, as when a gang runs again. Tasks that are queued by then are not searched for. They come
+back from their host without having started, and `watch_again` blocks them then.
 """
 
 from __future__ import annotations
@@ -172,6 +171,13 @@ def watch(state: ClusterState, job: Job, number: int, at: float) -> Steps[None]:
             yield
 
 
+def watch_again(state: ClusterState, job: Job, task: int, at: float) -> Steps[None]:
+    """Looks anew at the sources of a task that is back in the queue. The caller settles the job."""
+    number = job.sources.group_of(task - job.first) if job.sources else None
+    if number is not None and job.outcome(task) is None:
+        yield from watch(state, job, number, at)
+
+
 def follow_results(state: ClusterState, source: Job, at: float) -> Steps[dict[int, None]]:
     """Releases or cancels the tasks that wait for newly ended tasks of `source`. Returns the ids of their jobs."""
     index = state.dependents.results
@@ -281,10 +287,7 @@ def awaited_results(job: Job) -> str:
 
 
 def needed_jobs(state: ClusterState) -> Steps[dict[int, int]]:
-    """Returns the jobs that must not be forgotten, each with an unfinished job that needs its files or results.
-
-    If a needed job's results are not durable, its own sources are needed too, to compute them again.
-    """
+    """Returns the jobs that must not be forgotten, each with an unfinished job that needs its files or results."""
     readers: list[Job] = []
     for jobs in batches(list(state.jobs.values())):
         readers += [job for job in jobs if job.finished_at is None]
@@ -298,7 +301,8 @@ def needed_jobs(state: ClusterState) -> Steps[dict[int, int]]:
             yield
         for source in filter(None, map(state.jobs.get, sorted(read.difference(needed)))):
             needed[source.id] = needed[job.id] if job.is_final else job.id
-            if source.is_final and not source.spec.durable:
+            # Old rule: a result that was only on its host could be computed again from its own sources.
+            if source.is_final and not source.spec.durable and state.replays_before(8):
                 readers.append(source)
         yield
     return needed

@@ -29,7 +29,8 @@ def hold_of(job: Job, holds: frozenset[StorageHold]) -> StorageHold | None:
     if not (holds and job.queued):
         return None
     spec = job.spec
-    causes = [RESULTS_WAIT] if spec.outputs or spec.checkpoint or (spec.kind == "function" and spec.durable) else []
+    stores_values = spec.kind == "function" and not spec.pilots_of and spec.durable  # Old rule: `durable`.
+    causes = [RESULTS_WAIT] if spec.outputs or spec.checkpoint or stores_values else []
     if spec.parent is None:  # A running task may wait for the jobs that it has submitted.
         causes += [PARENTS_WAIT, OVER_QUOTA]
     possible = (StorageHold(cause, *holder) for cause in causes for holder in holders_of(job))

@@ -1,13 +1,16 @@
-"""Computes a result again that was kept only on its host (`durable=False`), and is lost. [pure]
+"""Jobs from before 0.8 with `durable=False`, whose large results were kept only on their hosts. [pure]
 
-That happens only when somebody misses it: a task that has it as an argument, or a client. If the task that runs again
-misses its own arguments, the same happens to these, and so on back to results that still exist.
+Such a result was computed again when a task or a client missed it. Only the replay of an old log still does that. Today
+it can be read for as long as a host has it, and is then lost like any other blob. But nobody has promised to keep it,
+so the masters do not fetch it, and no backup, drain or alert waits for it.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from depalma.master.state.cluster_state import ClusterState
-from depalma.master.state.commands import Applied, LogCommandRejected, RecomputeResult
+from depalma.master.state.commands import Applied, LogCommand, LogCommandRejected
 from depalma.master.state.commands.base import no_such_job
 from depalma.master.state.completions import FinishedTask
 from depalma.master.state.handlers.table import handler
@@ -15,34 +18,45 @@ from depalma.master.state.jobs import Job
 from depalma.master.state.queue import sources
 from depalma.master.state.queue.dependencies import settle_in_steps
 from depalma.master.state.steps import Steps, batches
-from depalma.master.state.task_states import LOST
-from depalma.model import Report
+from depalma.master.state.task_states import LOST, SUCCEEDED
+from depalma.model import AttemptRef, Report
 from depalma.model.attempts import faults
+from depalma.model.data.digests import is_chunked
 from depalma.model.submission.sources import Source, SourceGroup
 from depalma.upgrades.task_sentences import missing_blob_in
 
-#: Unless `lost_retries` says otherwise. Without a limit, results that push each other off a small disk never end.
-MOST_LOSSES = 10
+_MOST_LOSSES = 10
 _REASON = "its result was lost"
 
 
-def is_on_host_only(job: Job, outcome: FinishedTask) -> bool:
-    """Returns whether a task's result can be lost with its host. Small results and exceptions never can."""
+class RecomputeResult(LogCommand, frozen=True, tag="task.recompute"):
+    """A client has missed the result of this attempt."""
+
+    attempt: AttemptRef
+    at: float
+
+
+def transient_results(job: Job) -> Iterator[str]:
+    """Yields the digests of a job's results that may be lost, and "" for each other task, so that a scan can pause."""
+    for index, task_state in enumerate(b"" if job.spec.durable else bytes(job.states), job.first):
+        outcome = job.outcome(index) if task_state == SUCCEEDED else None
+        digest = outcome.result.digest if outcome is not None and outcome.result is not None else ""
+        yield digest if is_chunked(digest) else ""
+
+
+def _is_on_host_only(job: Job, outcome: FinishedTask) -> bool:
     return not job.spec.durable and outcome.state == "succeeded" and bool(outcome.result and outcome.result.digest)
 
 
 @handler
 def recompute_result(state: ClusterState, command: RecomputeResult) -> Steps[Applied | LogCommandRejected]:
-    """Queues a task again whose result was only on its host and is lost.
-
-    Nothing happens if the task has run again since the attempt that the log command names, so a repeat is harmless.
-    """
+    """Queues the task again, unless it has run since that attempt."""
     job_id, task, attempt = command.attempt
     job = state.jobs.get(job_id)
     if job is None:
         return no_such_job(job_id)
     outcome = job.outcome(task)
-    if outcome is not None and outcome.attempt == attempt and is_on_host_only(job, outcome):
+    if outcome is not None and outcome.attempt == attempt and _is_on_host_only(job, outcome):
         obstacle = _obstacle(job, task)
         if obstacle:
             return LogCommandRejected("result_gone", f"the result of task {job_id}.{task} {obstacle}")
@@ -52,10 +66,7 @@ def recompute_result(state: ClusterState, command: RecomputeResult) -> Steps[App
 
 
 def task_returned(state: ClusterState, job: Job, report: Report, at: float) -> Steps[dict[int, Job]]:
-    """Blocks a task that came back unstarted until its arguments exist, and has lost results computed again.
-
-    Returns the jobs that compute them again. The caller settles these and the task's own job.
-    """
+    """Does what `sources.watch_again` does, but first has lost results computed again. Returns their jobs."""
     changed: dict[int, Job] = {}
     number = job.sources.group_of(report.task - job.first) if job.sources else None
     if job.sources is None or number is None or job.outcome(report.task) is not None:
@@ -82,15 +93,12 @@ def task_returned(state: ClusterState, job: Job, report: Report, at: float) -> S
 
 
 def _lost_sources(state: ClusterState, group: SourceGroup, digest: str) -> Steps[list[Source]]:
-    """Returns the sources whose result has this digest, and those that have probably gone with the same host.
-
-    An agent names only the first blob that it misses. A sum of a thousand results must not get them back one by one.
-    """
+    """Returns the sources whose result has this digest, and those that have probably gone with the same host."""
     outcomes: dict[Source, FinishedTask] = {}
     for batch in batches(group.sources):
         for source in batch:
             outcome = sources.outcome_of(state, source)
-            if outcome is not None and is_on_host_only(state.jobs[source.job], outcome):
+            if outcome is not None and _is_on_host_only(state.jobs[source.job], outcome):
                 outcomes[source] = outcome
         yield
     missed = {source for source, outcome in outcomes.items() if outcome.result and outcome.result.digest == digest}
@@ -114,7 +122,7 @@ def _obstacle(job: Job, task: int) -> str:
         return "was lost after its job had been cancelled"
     history = job.histories.get(task - job.first)
     losses = history.losses if history else 0
-    allowed = MOST_LOSSES if job.spec.lost_retries < 0 else job.spec.lost_retries
+    allowed = _MOST_LOSSES if job.spec.lost_retries < 0 else job.spec.lost_retries
     return f"was lost, and the task has used its {allowed} lost_retries" if losses >= allowed else ""
 
 
@@ -126,7 +134,5 @@ def _recompute(state: ClusterState, job: Job, task: int, at: float) -> Steps[Non
     job.use_retry(position, LOST)
     ref = (job.id, task, attempt)
     state.events.add("task.requeued", at, refs=(ref,), words=bytes([LOST]), detail={"reason": _REASON})
-    number = job.sources.group_of(position) if job.sources else None
-    if number is not None:
-        yield from sources.watch(state, job, number, at)
+    yield from sources.watch_again(state, job, task, at)
     yield
