@@ -28,13 +28,11 @@ from depalma.client.process.weak_list import WeakList
 from depalma.client.project.client_projects import ClientProjects
 from depalma.client.results import download as result_download
 from depalma.client.results.stream import ResultStream
-from depalma.client.results.task_outcome import Downloaded
 from depalma.client.submission import sources
 from depalma.client.submission.single_calls import SingleCalls
 from depalma.client.submission.specs import PreparedJob
 from depalma.errors import DepalmaError
 from depalma.model import Payload
-from depalma.model.protocols.results import TaskResult
 from depalma.model.task_states import UNFINISHED_STATES
 from depalma.model.text.id_lists import ids_text
 from depalma.shipping import large_data
@@ -195,11 +193,11 @@ class ClientCore:
         """Returns the bytes of a payload, from the cluster if they are not inline."""
         return self.run(result_download.blob(payload))
 
-    def download(self, job: int, result: TaskResult, timeout_s: float | None = None) -> Downloaded:
-        """Returns a result with its bytes, also after `close`: a future that is done has to give its value."""
-        if result.result is None or not result.result.digest:
-            return Downloaded(result, result.result.inline if result.result else None)
-        call = result_download.download(job, result, timeout_s)
+    def download(self, payload: Payload | None) -> Data | None:
+        """Returns the bytes of a result, also after `close`: a future that is done has to give its value."""
+        if payload is None or not payload.digest:
+            return payload.inline if payload is not None else None
+        call = result_download.blob(payload)
         if not self.closed:
             return self.run(call)
         with self.connections.temporary() as pool:

@@ -413,8 +413,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     #: the tasks whose results its tasks get as arguments
     sources: Annotated[tuple[SourceGroup, ...], Option(scheduled=False,
         seen_by="everybody", compared="by_contents")] = ()
-    #: False: large results stay on their hosts, and are computed again if they are lost
-    durable: Annotated[bool, Option(kind="switch", label="Durable", seen_by="everybody")] = True
+    #: False only in jobs from before 0.8, whose large results stayed on their hosts; a new job is refused with it
+    durable: Annotated[bool, Option(copied=False, seen_by="everybody")] = True
     #: of an array with gaps: the DEPALMA_TASK_INDEX of each task, while the tasks themselves are numbered from 0
     indices: Annotated[tuple[int, ...], Option(seen_by="everybody", compared="by_contents")] = ()
     #: makes gangs of so many, with each member on another host; `count` counts all members

@@ -21,7 +21,6 @@ from depalma.common.files.task_files import NotWritten
 from depalma.errors import ArchiveError, DepalmaError
 from depalma.model import AttemptRef, Payload
 from depalma.model.attempts.faults import Fault
-from depalma.model.data.digests import is_chunked
 from depalma.model.submission.reuse import ALL_FILES
 
 log = logging.getLogger(__name__)
@@ -148,7 +147,7 @@ class TaskData:
     async def _store(
         self, action: ev.Upload, pins: contextlib.ExitStack, packed_outputs: Path | None
     ) -> tuple[Payload | None, Payload | None]:
-        """Moves the packed outputs and the result into the cache, uploads what must be durable, and returns both.
+        """Moves the packed outputs and the result into the cache, uploads them, and returns both.
 
         Errors: ArchiveError, BlobUnavailable, OSError.
         """
@@ -157,11 +156,10 @@ class TaskData:
         if outputs is not None:
             pins.enter_context(self._blobs.cache.pinned(outputs.digest))
             durable.append(outputs.digest)
-        result = await self._adopt_result(action) if action.digest else None
+        result = await self._blobs.adopt(self._result_file(action)) if action.digest else None
         if result is not None:
             pins.enter_context(self._blobs.cache.pinned(result.digest))
-            if action.durable or not is_chunked(result.digest):
-                durable.append(result.digest)
+            durable.append(result.digest)
         await self._make_durable(action, durable)
         if outputs is not None:
             self._staging.note_outputs_stored(action.attempt)
@@ -207,10 +205,6 @@ class TaskData:
 
     def _result_file(self, action: ev.Upload) -> Path:
         return self._blobs.cache.directory.with_name("out") / action.digest
-
-    async def _adopt_result(self, action: ev.Upload) -> Payload:
-        """Moves an attempt's result file into the cache. Errors: OSError."""
-        return await self._blobs.adopt(self._result_file(action), action.durable)
 
 
 def _reason(error: Exception) -> str:
