@@ -39,6 +39,7 @@ from depalma.shipping import large_data
 from depalma.shipping.results import Data
 
 if TYPE_CHECKING:
+    from depalma.client.direct.program import Program
     from depalma.client.forwarding.forwarder import Forwarder
 
 T = TypeVar("T")
@@ -108,6 +109,7 @@ class ClientCore:
         self.submitted: deque[int] = deque(maxlen=_REMEMBERED_JOBS)  #: the newest jobs that outlive the program
         self.forwarders: set[Forwarder] = set()
         self.executor_jobs: WeakList[OpenJob] = WeakList()
+        self.programs: dict[str, Program] = {}  #: the calls that skip the log, by user
 
     def request(self, request: Request, *, deadline_s: float | None = None) -> Response:
         """Returns the answer to a request, which is sent after all single calls that were submitted before it."""
@@ -131,6 +133,7 @@ class ClientCore:
                 job.close()
                 while not job.flush(_CLOSE_S) and job.pending.unsent() and not in_background():
                     pass
+            self._end_direct_calls()
             self.cancellations.wait(_CLOSE_S)
             self.stream.notices.echo.finish()
             self.submitted.extend(self.single_calls.pending.jobs())
@@ -142,6 +145,13 @@ class ClientCore:
         finally:
             self._finalizer()
             large_data.recent.forget()
+
+    def _end_direct_calls(self) -> None:
+        """Fails the unfinished calls that skip the log, closes the jobs of their pilots, and leaves their hosts."""
+        for program in self.programs.values():
+            program.stop(keeps_values=not is_ctrl_c(sys.exception()))
+        if self.programs and not in_background():
+            self.flush(_CLOSE_S, close_jobs=True)
 
     def run(self, call: ApiCall[T]) -> T:
         """Drives an `ApiCall` over this client's connections, and returns its value."""
@@ -193,7 +203,7 @@ class ClientCore:
         """Returns the bytes of a payload, from the cluster if they are not inline."""
         return self.run(result_download.blob(payload))
 
-    def download(self, payload: Payload | None) -> Data | None:
+    def download(self, payload: Payload | None, _timeout_s: float | None = None) -> Data | None:
         """Returns the bytes of a result, also after `close`: a future that is done has to give its value."""
         if payload is None or not payload.digest:
             return payload.inline if payload is not None else None
@@ -266,6 +276,8 @@ class ClientCore:
         """Gives a forked child connections, threads and jobs of its own."""
         for futures in (*self.pending(), self.job_futures):
             futures.of_parent = True
+        for program in self.programs.values():
+            program.after_fork()
         self.connections.after_fork()
         self.stream.after_fork()
         self._begin_in_process()

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.host.host_facts import printable
-from depalma.agent.programs.values import HostValues, Value, memory_file
+from depalma.agent.programs.values import HostValues, Value
 from depalma.agent.runner import Runner
 from depalma.agent.workers.messages import (
     CALL_INLINE_BYTES,
@@ -26,6 +26,7 @@ from depalma.agent.workers.messages import (
     PilotCall,
     receive,
 )
+from depalma.agent.workers.pilot import in_memory
 from depalma.agent.workers.worker_handle import WorkerHandle
 from depalma.model import Payload
 from depalma.model.attempts.pilots import CallCounts, program_of
@@ -36,6 +37,7 @@ from depalma.model.protocols.results import TaskResult
 if TYPE_CHECKING:
     from depalma.agent.programs.connection import ProgramConnection
 
+_F_GET_SEALS = 1034  # which the Pythons of conda lack
 _ANSWER = memoryview(bytearray(MESSAGE_BYTES))
 #: A worker's message is the user's word, and may be anything.
 BAD_ANSWER = (OSError, ValueError, EOFError, TypeError, LookupError, AttributeError)
@@ -90,7 +92,7 @@ class PilotLink:
             return
         openers: list[Callable[[], int]] = [value.open for value in large.values()]
         if not is_short:
-            openers.append(lambda: memory_file(body))
+            openers.append(lambda: in_memory(body))
         while openers:
             batch, openers = openers[:DESCRIPTORS_AT_ONCE], openers[DESCRIPTORS_AT_ONCE:]
             with ExitStack() as opened:
@@ -139,10 +141,9 @@ class PilotLink:
             value = values.keep(path, path.lstat().st_size)
         elif outcome.error:
             return None, None
-        elif fcntl.fcntl(descriptors[0], fcntl.F_GET_SEALS) & fcntl.F_SEAL_WRITE:
+        else:
+            fcntl.fcntl(descriptors[0], _F_GET_SEALS)  # It fails for a file that is not in memory, and might hang.
             value = values.keep(os.dup(descriptors[0]), os.fstat(descriptors[0]).st_size)
-        else:  # Reading any other kind of file might hang.
-            raise ValueError("the value is no file in memory")
         return Payload(digest=value.secret, size_bytes=value.size_bytes), value
 
     def _result(self, answer: CallAnswer, outcome: Outcome, host: str) -> dict[str, Any]:
@@ -153,8 +154,13 @@ class PilotLink:
         fields: dict[str, Any] = {"task": task, "attempt": number, "host": host, "state": "succeeded", "exit_code": 0}
         if outcome.error:
             attempt.calls = counts.with_failure(printable(outcome.error))
-            fields |= {"state": "failed", "error": outcome.error, "error_code": outcome.error_code}
-            fields |= {"exit_code": outcome.exit_code, "signal": outcome.signal}
+            fields |= {
+                "state": "failed",
+                "error": printable(outcome.error),
+                "error_code": printable(outcome.error_code),
+            }
+            codes = outcome.exit_code, outcome.signal
+            fields["exit_code"], fields["signal"] = (None if code is None else int(code) % 256 for code in codes)
         else:
             attempt.calls = CallCounts(counts.succeeded + 1, counts.failed, counts.last_failures)
         if answer.output is not None:

@@ -16,16 +16,10 @@ from pathlib import Path
 import psutil
 
 from depalma.agent.monitor.channel import keep_descriptors_available
+from depalma.agent.workers.pilot import in_memory
 
 #: Freeing so much takes the kernel milliseconds, so it is done in a thread.
 _SLOW_TO_FREE_BYTES = 4 * 1024 * 1024
-
-
-def memory_file(data: bytes = b"") -> int:
-    """Returns the descriptor of a new file in memory. Errors: OSError."""
-    with open(os.memfd_create("depalma-value"), "wb") as file:
-        file.write(data)
-        return os.dup(file.fileno())
 
 
 class Value:
@@ -41,7 +35,7 @@ class Value:
     def open(self) -> int:
         """Returns a new descriptor of its bytes. Errors: OSError."""
         if isinstance(self.place, bytes):
-            return memory_file(self.place)
+            return in_memory(self.place)
         return os.dup(self.place) if isinstance(self.place, int) else os.open(self.place, os.O_RDONLY | os.O_NOFOLLOW)
 
 
@@ -85,7 +79,7 @@ class HostValues:
     def new(self, size_bytes: int) -> tuple[Value, int]:
         """Returns a value that is still to be filled, and a descriptor to write it to. Errors: OSError."""
         if size_bytes <= self.room_bytes:
-            descriptor = memory_file()
+            descriptor = in_memory()
             return self.keep(os.dup(descriptor), size_bytes), descriptor
         path = self._new_path()
         descriptor = os.open(path, os.O_WRONLY)

@@ -6,7 +6,6 @@ them, and none sees what another writes to them.
 
 from __future__ import annotations
 
-import fcntl
 import marshal
 import os
 import resource
@@ -14,6 +13,7 @@ import socket
 from collections.abc import Iterator, Sequence
 from time import process_time
 
+from depalma.agent.monitor.fork_exec import memory_file
 from depalma.agent.workers import outcomes
 from depalma.agent.workers.argument_files import read_whole
 from depalma.agent.workers.messages import (
@@ -29,7 +29,12 @@ from depalma.agent.workers.messages import (
 from depalma.shipping import loading
 from depalma.shipping.results import Data
 
-_UNCHANGEABLE = fcntl.F_SEAL_WRITE | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW
+
+def in_memory(*pieces: Data) -> int:
+    """Returns the descriptor of a new file in memory with these bytes. Errors: OSError."""
+    with open(memory_file(b"depalma-value"), "wb") as file:
+        file.writelines(pieces)
+        return os.dup(file.fileno())
 
 
 class Pilot:
@@ -85,11 +90,7 @@ class Pilot:
             outcome = outcomes.pack(root, *pieces)
             os.chmod(f"{root}/blobs/out/{outcome.digest}", 0o644)  # The agent may be of another account.
             return outcome
-        with open(os.memfd_create("depalma-value", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING), "wb") as file:
-            file.writelines(pieces)
-            file.flush()
-            fcntl.fcntl(file, fcntl.F_ADD_SEALS, _UNCHANGEABLE)
-            self._result.append(os.dup(file.fileno()))
+        self._result.append(in_memory(*pieces))
         return Outcome(size_bytes=size_bytes)
 
     def answer(self, answer: CallAnswer, usage: tuple[float, int] | None) -> None:

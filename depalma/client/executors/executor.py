@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sized
 from concurrent.futures import Executor as StandardExecutor
 from itertools import islice
-from typing import Any, NamedTuple, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, Unpack, overload
 
 from msgspec.structs import replace
 
@@ -34,7 +34,11 @@ from depalma.client.process.ctrl_c import is_ctrl_c
 from depalma.client.submission import option_checks, sources, specs
 from depalma.client.submission.job_fields import bad_option
 from depalma.client.submission.specs import PreparedJob
+from depalma.model.attempts.pilots import option_needing_log
 from depalma.shipping.pickling import Packed
+
+if TYPE_CHECKING:
+    from depalma.client.direct.direct_job import DirectJob
 
 T = TypeVar("T")
 #: After Ctrl-C, how long to wait for a master that takes the cancellation.
@@ -92,6 +96,10 @@ class Executor(StandardExecutor):
         if not isinstance(in_scratch, bool) or (in_scratch and options.get("cwd")):
             raise bad_option("in_scratch", in_scratch, "False, or True if there is no cwd")
         self._surroundings = Surroundings(in_scratch=in_scratch)
+        durable = options.pop("durable", None)
+        if not isinstance(durable, bool | None):
+            raise bad_option("durable", durable, "True or False")
+        self._is_durable = durable is not False
         self._options = option_checks.of_executor(options, max_workers)
         self._calls_per_worker = options.get("max_tasks_per_child") or 0
         self._initializer = None if initializer is None else self._initializer_type(initializer, initargs or ())
@@ -110,7 +118,7 @@ class Executor(StandardExecutor):
         """Gives the executor a new open job, which is closed when the executor is garbage-collected."""
         self._lock = threading.RLock()
         self._workers_name = setup_method.private_workers()
-        self._job = ExecutorJob(self._core)
+        self._job: ExecutorJob | DirectJob = ExecutorJob(self._core) if self._is_durable else _direct_job(self._core)
         self._core.executor_jobs.add(self._job)
         weakref.finalize(self, self._job.close).atexit = False
 
@@ -222,7 +230,7 @@ class Executor(StandardExecutor):
 
     def with_options(self, **options: Unpack[specs.FunctionOptions]) -> Executor:
         """Returns an executor with these options changed; it ends with this one. Equal options give the same one."""
-        merged: specs.FunctionOptions = {**self._options, **options}
+        merged: specs.FunctionOptions = {**self._options, "durable": self._is_durable, **options}
         key = repr(sorted(merged.items()))
         with self._lock:
             if self._job.closed:
@@ -285,7 +293,7 @@ class Executor(StandardExecutor):
             future.fail(error)
             return
         if isinstance(call, Packed) and call.futures:
-            sources.check_cluster(call.futures, self._core.endpoints)
+            sources.check_cluster(call.futures, self._core.endpoints, is_durable=self._is_durable)
         call = self._code.add_to(call, callee.job.function)
         future._modules = self._code.modules
         self._job.add(Call(future, call, callee.job))
@@ -298,11 +306,13 @@ class Executor(StandardExecutor):
         """
         with self._lock:
             if self._prepared is None:
-                own, options = fn, self._options
+                own, options = fn, self._options.copy()
                 if self._initializer is not None and isinstance(fn, types.FunctionType):
-                    own, options = self._initializer.before(fn), options.copy()
+                    own = self._initializer.before(fn)
                     options.setdefault("name", functions.display_name(fn))
                 prepared = self._core.with_project(specs.function_job(own, [], is_open=True, options=options))
+                if not self._is_durable and (option := option_needing_log(prepared.spec)):
+                    raise ValueError(f"{option}: given with durable=False, whose calls are no tasks; leave one out")
                 prepared = self._surroundings.added_to(prepared)
                 prepared = self._for_own_workers(prepared)
                 # With `reuse`, the job's function would count for the calls of other functions too.
@@ -359,12 +369,12 @@ class Executor(StandardExecutor):
             self._job.flush()
             self._core.stream.follow_here(lambda: not len(self._job.pending))
 
-    def _jobs(self) -> list[ExecutorJob]:
+    def _jobs(self) -> list[ExecutorJob | DirectJob]:
         """Returns the open job of this executor, and those of the executors that `with_options` has made."""
         with self._lock:
             return [self._job, *(job for sibling in self._siblings.values() for job in sibling._jobs())]
 
-    def _wait(self, jobs: list[ExecutorJob]) -> None:
+    def _wait(self, jobs: list[ExecutorJob | DirectJob]) -> None:
         """Waits until the futures of these jobs are done and their cancellations are sent.
 
         It then ends the workers, unless this executor only shares them, and closes the client if the executor has made
@@ -396,6 +406,12 @@ class Executor(StandardExecutor):
             self._prepared = self._for_own_workers(self._core.as_own(self._prepared))
         if closed:
             self._job.close()
+
+
+def _direct_job(core: ClientCore) -> DirectJob:
+    from depalma.client.direct.direct_job import DirectJob  # Many programs do without it.
+
+    return DirectJob(core)
 
 
 def _can_be_pickled(value: object) -> bool:

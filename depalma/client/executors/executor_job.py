@@ -61,12 +61,16 @@ class _Mark(Struct):
 
 
 class ExecutorJob:
-    """The job that takes an executor's calls. When it can take no more, and was not cancelled, another follows."""
+    """The job that takes an executor's calls. When it can take no more, and was not cancelled, another follows.
 
-    def __init__(self, core: ClientCore) -> None:
+    If its tasks are pilots, `calls` has the futures of the calls that these run.
+    """
+
+    def __init__(self, core: ClientCore, calls: PendingFutures | None = None) -> None:
         self.id = 0
         self.pending = PendingFutures(core.connections)
         self.closed = False
+        self._calls = self.pending if calls is None else calls
         self._core = core
         self._lock = threading.RLock()  # the garbage collector may close it
         self._queue: queue.SimpleQueue[Call | _Mark] = queue.SimpleQueue()
@@ -247,7 +251,7 @@ class ExecutorJob:
         if not prepared.spec.private_workers:  # They are the client's.
             workers = None
         if workers is not None:
-            workers.futures = self.pending
+            workers.futures = self._calls
             self._own_workers.append(workers)
         self._tasks = _Tasks(core, submitted.id, empty, workers)
         self._tasks.sent(0, batch)

@@ -43,13 +43,14 @@ else:
 
 #: A result of this size that is an argument of another call is downloaded only if the program asks for it.
 _INTERMEDIATE_BYTES = 1 << 20
-_keys = itertools.count()
+#: Returns what names a future, or another value, in the calls of this process.
+new_key = itertools.count().__next__
 
 #: Runs `then(data)` with a payload's bytes (None without payload), in another thread if they must be fetched;
 #: or `fail(error)` if they cannot be had.
 WithData = Callable[[Payload | None, Callable[[Data | None], None], Callable[[BaseException], None]], None]
-#: Returns the bytes of a payload; None without payload.
-Download = Callable[[Payload | None], Data | None]
+#: Returns the bytes of a payload; None without payload. A value that is computed again may exceed the timeout.
+Download = Callable[[Payload | None, float | None], Data | None]
 
 
 class ResultFetcher(Protocol):
@@ -71,13 +72,14 @@ class _RemoteValue:
         self._original = original  #: errors are those that the function raised, and not JobFailed
         self._values: list[Any] = []  #: Threads that ask at once each download it, and all return the first.
 
-    def get(self) -> Any:
+    def get(self, timeout_s: float | None) -> Any:
         """Downloads and unpickles the value the first time, and returns it.
 
         After an error the next call tries again.
         """
         if not self._values:
-            value, error = _unpickled(self._job, self._result, self._download(self._result.result), self._original)
+            data = self._download(self._result.result, timeout_s)
+            value, error = _unpickled(self._job, self._result, data, self._original)
             if error is not None:
                 raise error
             self._values.append(value)
@@ -155,6 +157,7 @@ class TaskFuture(Future[R], FutureArgument):
     _small_result = b""  #: the pickle of its value, if that came inline
     _is_argument = False
     _refusal: BaseException | None = None  #: why its call could not be submitted
+    _direct: Any = None  #: the `Handle` of a call that skips the log (direct/direct_job.py)
 
     def __init__(self, cancel_remotely: Callable[[int, int], None] | None = None) -> None:
         super().__init__()
@@ -162,7 +165,7 @@ class TaskFuture(Future[R], FutureArgument):
         self.host = ""
         self.attempt = 0
         self._job = 0
-        self._key = next(_keys)  #: what the pickles of other calls name it by
+        self._key = new_key()  #: what the pickles of other calls name it by
         self._pending: PendingFutures | None = None
         self._cancel_remotely = cancel_remotely
         self.add_done_callback(_follow_cancellation)
@@ -188,7 +191,7 @@ class TaskFuture(Future[R], FutureArgument):
 
     def running(self) -> bool:
         """Returns whether the cluster has the task, queued or on a host."""
-        return bool(self._job) and not self.done()
+        return bool(self._job or self._direct) and not self.done()
 
     def result(self, timeout: float | None = None) -> R:
         """Returns what the function returned. Errors: the task's, CancelledError, TimeoutError.
@@ -200,7 +203,7 @@ class TaskFuture(Future[R], FutureArgument):
             value = super().result(timeout)
             if type(value) is _RemoteValue:
                 remote: Any = value
-                value = remote.get()
+                value = remote.get(timeout)
             return value
         finally:
             del self  # or the traceback of its exception would keep it alive
@@ -218,6 +221,8 @@ class TaskFuture(Future[R], FutureArgument):
         """
         from depalma.client import replay  # Few programs need it.
 
+        if self._direct is not None:
+            raise DepalmaError("a call with durable=False is not stored, so call its function here yourself")
         if self._await_task() is not None or self._pending is None:
             raise DepalmaError("the cluster has not got this call, so it cannot be run here") from self._refusal
         value: R = replay.run_here(self._pending.connections, self.task_id)
@@ -253,7 +258,8 @@ class TaskFuture(Future[R], FutureArgument):
         payload = result.result
         if payload is not None and result.state == "succeeded":
             self._small_result = payload.inline
-            if download is not None and self._is_argument and payload.size_bytes >= _INTERMEDIATE_BYTES:
+            is_intermediate = self._is_argument and payload.size_bytes >= _INTERMEDIATE_BYTES
+            if download is not None and payload.digest and (is_intermediate or self._direct is not None):
                 self._leave_remote(result, download, original)
                 return
         with_data(payload, partial(self._arrived, result, original), self.fail)
@@ -275,9 +281,13 @@ class TaskFuture(Future[R], FutureArgument):
 
         A small value that has arrived already is embedded, so that the other task need not depend on this one.
         """
-        if self._small_result and repeatable.future_keys.get() is None:
+        if self._small_result and self._direct is None and repeatable.future_keys.get() is None:
             return _result_of_task(Packed(self._small_result), self._modules)
         return _placeholder(_value_of(self), (self,), self._modules)
+
+    def _as_future(self) -> TaskFuture:
+        """Returns itself, as a `TaskReference` returns the future of its task."""
+        return self
 
     def _await_task(self) -> BaseException | None:
         """Waits until the cluster has this future's task, and returns None.
@@ -415,6 +425,8 @@ def _follow_cancellation(future: Any) -> None:
     """
     if future.cancelled():
         future._tell_cancelled()
+        if future._direct is not None:
+            future._direct.cancel()
         future.set_running_or_notify_cancel()  # wakes `wait` and `as_completed`
         if future._pending is not None:
             future._pending.discard(future)
@@ -447,7 +459,7 @@ class MapFuture(TaskFuture[Any]):
         Errors: as `result`.
         """
         result, data = self.result(timeout_s)
-        value, error = _unpickled(self._job, result, data() if callable(data) else data, True)
+        value, error = _unpickled(self._job, result, data(timeout_s) if callable(data) else data, True)
         if error is not None:
             raise error
         return value

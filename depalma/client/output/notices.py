@@ -50,9 +50,14 @@ class Expected(NamedTuple):
     is_passed_on: bool = False  #: The output goes to a pipe or a file as it is.
 
     @property
+    def shows_output(self) -> bool:
+        """Whether what the tasks print comes to this program's streams."""
+        return self.is_echoed or self.is_passed_on
+
+    @property
     def must_be_watched(self) -> bool:
         """Whether the results are needed even if the program never asks for them."""
-        return self.is_echoed or self.is_passed_on or self.workers is not None
+        return self.shows_output or self.workers is not None
 
 
 class Notices:
@@ -77,15 +82,29 @@ class Notices:
         With `spec`, the program waits for the job's workers. `is_pool` says that it stands in for a local pool, whose
         processes write to their parent's streams whatever these are.
         """
+        workers = None if spec is None else worker_exits.remember(self.connections, job, spec)
+        expected = self._expected[job] = self.for_output(echo, is_pool=is_pool)._replace(workers=workers)
+        return expected
+
+    def for_output(self, echo: bool | None, *, is_pool: bool) -> Expected:
+        """Returns what is to be done with the output of a job. The arguments are those of `expect`."""
         if echo is None:
             echo = self.echo_by_default
-        is_passed_on = False
-        if echo is None:
-            echo = _is_terminal() or is_notebook()
-            is_passed_on = is_pool and not echo
-        workers = None if spec is None else worker_exits.remember(self.connections, job, spec)
-        expected = self._expected[job] = Expected(echo, workers, is_passed_on)
-        return expected
+        if echo is not None:
+            return Expected(echo, None)
+        echo = _is_terminal() or is_notebook()
+        return Expected(echo, None, is_pool and not echo)
+
+    def show(self, job: int, results: Sequence[TaskResult], expected: Expected) -> Sequence[TaskResult]:
+        """Shows what tasks have printed, and warns of left files. Returns their results, failed if output is lost."""
+        if expected.is_echoed:
+            self.echo.tasks_ended(job, results)
+        elif expected.is_passed_on:
+            results = [_pass_on(self.connections, job, result) for result in results]
+        for result in results:
+            if result.leftover_files:
+                self.warn_of_files(job, result)
+        return results
 
     def expect_rerun(self, job: FunctionJobJson) -> Expected:
         """Notes a function job that was just retried or copied. Its output is not shown."""
@@ -189,8 +208,7 @@ class _NoticingSink:
         self._job = job
         self._sink = sink
         self._workers = expected.workers
-        self._is_echoed = expected.is_echoed
-        self._is_passed_on = expected.is_passed_on
+        self._expected = expected
         self._count = 0
 
     def deliver(self, results: Sequence[TaskResult]) -> None:
@@ -198,14 +216,7 @@ class _NoticingSink:
         self._count += len(results)
         if self._workers is not None:
             self._workers.note(results)
-        if self._is_echoed:
-            self._notices.echo.tasks_ended(self._job, results)
-        elif self._is_passed_on:
-            results = [_pass_on(self._notices.connections, self._job, result) for result in results]
-        for result in results:
-            if result.leftover_files:
-                self._notices.warn_of_files(self._job, result)
-        self._sink.deliver(results)
+        self._sink.deliver(self._notices.show(self._job, results, self._expected))
 
     def ended(self, state: str) -> None:
         self._close(is_job_over=True)
@@ -219,7 +230,7 @@ class _NoticingSink:
         """Stops showing the job's output, and releases the threads that wait in `Notices.catch_up`."""
         if self._workers is not None:
             self._workers.note_last_result(is_job_over=is_job_over)
-        if self._is_echoed:
+        if self._expected.is_echoed:
             # In a loop of single calls each is a job, and their lines are folded across these jobs.
             self._notices.echo.job_ended(self._job, sum_up=self._count > 1)
         self._notices.close_job(self._job)

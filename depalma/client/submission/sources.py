@@ -33,12 +33,21 @@ def modules_in(pickles: Iterable[bytes]) -> frozenset[str]:
     return frozenset[str]().union(*(one.modules for one in _packed(pickles)))
 
 
-def check_cluster(futures: Iterable[TaskFuture | TaskReference], endpoints: Endpoints) -> None:
+def check_cluster(
+    futures: Iterable[TaskFuture | TaskReference], endpoints: Endpoints, *, is_durable: bool = True
+) -> None:
     """Refuses a future of another cluster, because its job id would mean a different job in this one.
+
+    For a durable call it also refuses a future with `durable=False`, of whose call the cluster knows nothing.
 
     Errors: ValueError.
     """
     for future in futures:
+        if is_durable and getattr(future, "_direct", None) is not None:
+            raise ValueError(
+                "a future with durable=False ends with this program, and so cannot be an argument of a durable call: "
+                "pass its result() in its place, or give both calls the same `durable`"
+            )
         theirs = future._pending.endpoints if future._pending is not None else None
         if theirs is not endpoints and (theirs is None or set(theirs.urls).isdisjoint(endpoints.urls)):
             raise ValueError(f"{future!r} belongs to another cluster: pass its result() in its place")
