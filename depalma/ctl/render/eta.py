@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeGuard
 
 import click
 
-from depalma.ctl.render.text_format import duration
+from depalma.ctl.render.text_format import count, duration
 from depalma.model.task_states import FAILURE_COUNTS
 from depalma.model.text.amounts import percent_done
 
@@ -37,6 +37,22 @@ def tasks_failed(view: JobViewJson) -> int:
     return sum(view["tasks"][count] for count in FAILURE_COUNTS)
 
 
+def calls_text(view: JobViewJson) -> str:
+    """Returns `1,200 calls, 3 failed` for a job whose tasks hold workers; empty for any other."""
+    if not (calls := view.get("calls")):
+        return ""
+    failed = calls["failed"]
+    return count(calls["succeeded"] + failed, "call") + (f", {failed:,} failed" if failed else "")
+
+
+def tasks_text(view: JobViewJson, number_format: str = "") -> str:
+    """Returns `12/100` for the tasks that have ended, or `8 workers` if the job's tasks hold workers."""
+    tasks = view["tasks"]
+    if view.get("calls"):
+        return count(tasks["running"], "worker") if view["finished_at"] is None else "-"
+    return f"{tasks_over(view):{number_format}}/{tasks['total']:{number_format}}"
+
+
 class Estimate(NamedTuple):
     """How much of a job or task is done (0 to 1), and how long the rest may take."""
 
@@ -59,7 +75,7 @@ def estimate(view: JobOrTask, now: float) -> Estimate | None:
     if (fraction := reported.get("fraction")) is not None:
         ends_at = reported.get("ends_at")
         return Estimate(fraction, ends_at - now if is_running and ends_at is not None and ends_at > now else None)
-    if not is_job(view) or view["tasks"]["total"] < 2 or view["started_at"] is None:
+    if not is_job(view) or view["tasks"]["total"] < 2 or view["started_at"] is None or view.get("calls"):
         return None
     fraction = tasks_over(view) / view["tasks"]["total"]
     if not is_running or not fraction or view["open"] or view["waits_for_storage"]:

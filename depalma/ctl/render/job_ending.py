@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from depalma.client.routes import jobs as job_routes
 from depalma.ctl import failures
+from depalma.ctl.render.eta import calls_text
 from depalma.ctl.render.text_format import clean, duration
 from depalma.ctl.session import CliSession
 from depalma.model.task_states import UNDONE_STATES, counts_of
@@ -54,5 +55,7 @@ def ending(view: JobViewJson, *, with_reason: bool = True) -> str:
     parts = [f"{tasks[end]} {end}" for end in ends if tasks[end]]
     reason = f": {cause(view)}" if with_reason and view["reason"] else ""
     counted = f" ({', '.join(parts)} of {tasks['total']})" if tasks["total"] > 1 else ""
+    if calls := calls_text(view):
+        counted = f" ({calls})"
     reused = f", {tasks['reused']} reused" if tasks["total"] > 1 else ", reused"
     return f"job {view['id']} {view['state']}{counted} after {took}{reused * bool(tasks['reused'])}{reason}"

@@ -6,7 +6,7 @@ import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from depalma.ctl.render.eta import is_job, progress_bar, tasks_failed, tasks_over
+from depalma.ctl.render.eta import calls_text, is_job, progress_bar, tasks_failed, tasks_over, tasks_text
 from depalma.ctl.render.job_ending import cause
 from depalma.ctl.render.output import Column, is_read_at_terminal, show_rows
 from depalma.ctl.render.text_format import ago, clean, duration, listed
@@ -42,6 +42,8 @@ def remark(job: JobViewJson) -> str:
     """Returns what a job's state does not say: that it can never start, why it waits, or why it failed."""
     if job["never_starts"]:
         return "no host can run it"
+    if job.get("calls") and job["state"] in ("running", "succeeded"):  # Some of its tasks nearly always wait.
+        return calls_text(job)
     if (reused := job["tasks"]["reused"]) and job["state"] == "succeeded":
         return "reused" if reused == job["tasks"]["total"] else f"{reused:,} reused"
     has_ended_by_failure = job["cause"] and job["finished_at"] is not None and not job["is_cancelled"]
@@ -50,7 +52,7 @@ def remark(job: JobViewJson) -> str:
 
 def _status(job: JobViewJson) -> str:
     """Returns the column STATUS: a progress bar if the job has one, else why it waits or how it ended."""
-    if job["state"] in FINAL_STATES or job["never_starts"]:
+    if job["state"] in FINAL_STATES or job["never_starts"] or job.get("calls"):
         return remark(job)
     failed = tasks_failed(job)
     return (progress_bar(job) or remark(job)) + (f", {failed} failed" if failed else "")
@@ -78,7 +80,7 @@ JOB_COLUMNS: Sequence[Column[JobViewJson]] = (
 _TERMINAL_COLUMNS: Sequence[Column[JobViewJson]] = (
     *JOB_COLUMNS[:3],
     Column("USER", lambda job: job["user"], cut=True),
-    Column("TASKS", lambda job: f"{tasks_over(job)}/{job['tasks']['total']}"),
+    Column("TASKS", tasks_text),
     Column("AGE", lambda job: duration(time.time() - job["submitted_at"]), right=True),
     Column("TIME", running_time, right=True, optional=True),
     Column("EXIT", lambda job: job["exit_code"], right=True, optional=True),

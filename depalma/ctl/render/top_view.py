@@ -17,7 +17,7 @@ from rich.console import Group, RenderableType
 from rich.text import Text
 
 from depalma.ctl.commands.watching.events import event_text
-from depalma.ctl.render.eta import estimate, filled_part, tasks_failed, tasks_over
+from depalma.ctl.render.eta import estimate, filled_part, tasks_failed, tasks_text
 from depalma.ctl.render.gpus import holders_text, states_text
 from depalma.ctl.render.job_details import reported_numbers
 from depalma.ctl.render.job_table import remark, running_time
@@ -382,8 +382,8 @@ def _job_line(picture: ClusterPicture, id_width: int, job: JobViewJson, width: i
     text.append(f"{running_time(job, picture.now):>6} ", "bright_black")
     tasks = job["tasks"]
     failed = tasks_failed(job)
-    if tasks["total"] > 1:
-        text.append(f"{tasks_over(job):,}/{tasks['total']:,} ")
+    if tasks["total"] > 1 or job.get("calls"):
+        text.append(f"{tasks_text(job, ',')} ")
     ahead = None if job["state"] in FINAL_STATES or job["never_starts"] else estimate(job, picture.now)
     if ahead:
         text.append_text(bar(ahead.fraction, 1, max(6, width // 10), "green", bad=failed / tasks["total"]))

@@ -54,7 +54,11 @@ def obstacle(state: ClusterState, caller: Caller, action: str, job: Job, retried
 
 def _retry_obstacle(state: ClusterState, job: Job, retried: set[int]) -> str:
     if wrong := retry_problem(state, job, _RETRY):
-        return "it has no files any more" if job.removed else wrong.message.replace(f"job {job.id} ", "it ", 1)
+        return (
+            "it has no files any more"
+            if wrong.code == "job_removed"
+            else wrong.message.replace(f"job {job.id} ", "it ", 1)
+        )
     if was_cancelled(job):
         has_work = job.reruns().in_this_job
         if has_work and (never := still_doomed(state, job, retried)):
@@ -96,13 +100,13 @@ async def with_actions(api: Api, views: list[JobView]) -> list[JobView]:
         can = {"read": caller.is_reader(view.user, view.submitted_by, view.readers)}
         if job := jobs.get(view.id):
             can |= {action: not obstacle(state, caller, action, job) for action in DONE}
-            can_copy = may_copy(caller, job) and not job.removed
+            can_copy = may_copy(caller, job) and not (job.removed or job.spec.pilots_of)
             can |= {
                 "retry": can["retry"] or (job.id in revivable and caller.may_control(job) and not job.removed),
                 "raise_priority": can["set"] and may_raise_priority(caller),
                 "again": can_copy and job.reruns().in_a_copy,
                 "again_task": can_copy,
-                "prune_task": can["cancel"] and not job.spec.gang and job.total > 1,
+                "prune_task": can["cancel"] and not (job.spec.gang or job.spec.pilots_of) and job.total > 1,
                 "readers": caller.owns(job),
                 "keep": caller.owns(job) and not job.removed,
                 "remove": job.id in removable,

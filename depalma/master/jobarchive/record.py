@@ -30,6 +30,7 @@ from depalma.master.state.task_states import FINAL_CODES, WORDS
 from depalma.model import JobView, TaskCounts
 from depalma.model.api.accounting import JobUse
 from depalma.model.api.quotes import ALL_QUOTES
+from depalma.model.attempts.pilots import CallCounts
 from depalma.model.data.working_directory import DirectoryReport
 from depalma.model.jobs import Alternative, GraphStep, fixed_gpus
 from depalma.model.submission.job_changes import requests_of
@@ -81,6 +82,7 @@ class Head(Struct, frozen=True, array_like=True, gc=False):
     readers: tuple[str, ...] = ()
     pruned: int = 0
     graph: GraphStep | None = None
+    calls: CallCounts | None = None
 
 
 class Record(Struct, frozen=True, array_like=True, gc=False):
@@ -158,6 +160,7 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
         job.exit_code, job_reason(job, ALL_QUOTES)[:ERROR_CHARACTERS], command_of(spec)[:ERROR_CHARACTERS],
         first.cpus, first.memory_bytes, fixed_gpus(first), hosts, tuple(others), job.submitted_by,
         job.paused_s, job_cause(job), job.removed, job.cancelled, spec.readers, job.counts().pruned, spec.graph,
+        job.calls,
     )  # fmt: skip
     stored = job_record(job, None, histories, [])
     stored.spec = replace(spec, script=bool(spec.script), **_NOT_ARCHIVED)
@@ -320,6 +323,7 @@ def view(record: Record) -> JobView:
         is_cancelled=says_cancelled(head.reason) if head.is_cancelled is None else head.is_cancelled,
         readers=head.readers,
         graph=head.graph,
+        calls=head.calls,
     )
 
 

@@ -459,7 +459,8 @@ class AgentSessions:
         host = context.state.hosts.get(session.host)
         live = host.attempts if host is not None else {}  # rates of a finished job would never be dropped
         fresh = [each for each in reports if (each.job, each.task, each.attempt) in live]
-        context.rates.note_reports(fresh)
+        # A pilot that has ended soon says nothing of the next, so none is queued ahead or has others queued behind it.
+        context.rates.note_reports(fresh, lambda job: not context.state.jobs[job].spec.pilots_of)
         if reports and not has_failures:
             self.review.note_successes(session.host, fresh)
         elif any(report.outcome == "returned" for report in frame.reports):

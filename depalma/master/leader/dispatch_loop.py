@@ -18,6 +18,7 @@ from depalma.errors import Rejected
 from depalma.master.leader.agent_sessions import AgentSessions
 from depalma.master.leader.context import LeaderContext
 from depalma.master.leader.host_capacity import HostCapacity
+from depalma.master.leader.programs import Programs
 from depalma.master.leader.waiting_tasks import WaitingTasks
 from depalma.master.scheduler import dispatcher
 from depalma.master.scheduler.candidates import HostOffer
@@ -54,8 +55,11 @@ RETRY_S = 1.0
 class DispatchLoop:
     """Assigns queued tasks to hosts while this master leads."""
 
-    def __init__(self, context: LeaderContext, sessions: AgentSessions, host_capacity: HostCapacity) -> None:
+    def __init__(
+        self, context: LeaderContext, sessions: AgentSessions, host_capacity: HostCapacity, programs: Programs
+    ) -> None:
         self._context = context
+        self._programs = programs
         self._host_capacity = host_capacity
         self._hosts_busy = False  #: a host or a GPU is busy with other programs
         self._sessions = sessions
@@ -65,7 +69,8 @@ class DispatchLoop:
 
     def wake(self) -> None:
         """Starts a round: jobs, hosts or capacity have changed."""
-        if self._context.state.ready or self._waiting.need_a_look or not self._host_capacity.is_current:
+        has_work = self._context.state.ready or self._waiting.need_a_look or self._programs.have_jobs
+        if has_work or not self._host_capacity.is_current:
             self._wake.set()
 
     def first_assignments(self, command: SubmitJob | AddTasks, authenticated: bool = False) -> list[AssignTasks]:
@@ -114,8 +119,8 @@ class DispatchLoop:
     def _plan(self, retirements: list[RetireWorkers]) -> Steps[list[dispatcher.Assignment]]:
         """Returns the assignments of one round; if there are none, ends tasks to make room for jobs that preempt.
 
-        It also tells agents which tasks wait for nested jobs, and appends to `retirements` the log commands that end
-        kept workers whose resources are needed.
+        It also tells agents which tasks wait for nested jobs and which pilots give way, and appends to `retirements`
+        the log commands that end kept workers whose resources are needed.
         """
         context = self._context
         hosts = self._host_capacity.now()
@@ -136,6 +141,12 @@ class DispatchLoop:
         )
         if not commands and context.state.ready.preempting:
             self._preempt(hosts)
+        if self._programs.have_jobs:
+            # If a job has got a task in this round, the next round shows whether it still lacks room.
+            placed = {ref[0] for command in commands for _, refs in dispatcher.parts(command) for ref in refs}
+            yield from self._programs.give_way(
+                self._sessions.by_host, placed.union(self._sessions.review.pauses.by_job)
+            )
         return commands
 
     async def _retire(self, command: RetireWorkers) -> None:

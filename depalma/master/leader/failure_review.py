@@ -387,8 +387,11 @@ def _as_not_counted(report: Report, outcome: str, error: str) -> Report:
 def _is_evidence(job: Job, report: Report, cause: Cause) -> bool:
     """Returns whether a failure is evidence against its host: the attempt hung, or failed quickly.
 
-    Failures in gangs are not, since one member's failure makes the others fail.
+    Failures in gangs are not, since one member's failure makes the others fail. Nor are those of pilots that
+    have begun: each has failed by one call, and the calls that have succeeded before it are not seen here.
     """
+    if job.spec.pilots_of and cause.has_begun:
+        return False
     return not job.request.gang and (cause is HANGING or duration_s(report) < QUICK_S)
 
 

@@ -67,14 +67,14 @@ class LeaderServices:
         self._host_reconciler = HostReconciler(context, self.sessions)
         self._lagging_hosts = LaggingHosts(context.config.settings.code_lag_s, context.config.settings.code_kick_s)
         self.host_capacity = HostCapacity(context, self.sessions)
-        self._dispatch_loop = DispatchLoop(context, self.sessions, self.host_capacity)
+        self.programs = Programs(context)
+        self._dispatch_loop = DispatchLoop(context, self.sessions, self.host_capacity, self.programs)
         self.sessions.on_capacity = self._dispatch_loop.wake
         self._job_retention = JobRetention(context)
         self.reuse = ReuseService(context, self.sessions.queries)
         self._webhook_deliveries = WebhookDeliveries(context, self._ended)
         self._file_tasks = FileTasks(context, self._ended)
         self.kept_files = KeptFiles(context, self._ended)
-        self.programs = Programs(context)
         self._tasks: list[asyncio.Task[None]] = []
         self._killed: set[int] = set()  #: cancelled jobs whose kills were sent
 
@@ -217,6 +217,8 @@ class LeaderServices:
             if any(host.workers for host in self._context.state.hosts.values()):
                 await asyncio.gather(*map(self._propose, unneeded_workers(self._context.state, self._context.wall())))
                 self._dispatch_loop.wake()  # No event tells the end of a holding time.
+            elif self.programs.have_jobs:
+                self._dispatch_loop.wake()  # Nor that pilots may be told to give way again.
 
     def _silent_hosts(self) -> list[HostLost | HostSuspect | LoseAttempts]:
         """Returns the log commands that mark silent hosts as suspect or lost, or give up their expired attempts.

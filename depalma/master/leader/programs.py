@@ -1,4 +1,4 @@
-"""The programs whose calls skip the log: their jobs of pilots, whether they live, and their admission to hosts.
+"""The programs whose calls skip the log: their jobs of pilots, whether they live, and when they give way.
 
 None of this is replicated. A new leader finds the jobs in the state, and counts each program's silence anew.
 """
@@ -6,15 +6,23 @@ None of this is replicated. A new leader finds the jobs in the state, and counts
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Container, Iterable, Mapping
 from math import inf
 
+from depalma.master.leader.agent_session import AgentSession
 from depalma.master.leader.context import LeaderContext
+from depalma.master.scheduler.giving_way import hosts_to_leave
 from depalma.master.state.cluster_state import Changes
 from depalma.master.state.commands import CloseJob
 from depalma.master.state.jobs import Job
+from depalma.master.state.steps import Steps
+from depalma.model import AttemptRef
 from depalma.model.attempts.pilots import program_of
+from depalma.model.protocols.agents import GiveWay
 from depalma.model.protocols.blobs import Introduction
+
+#: After the pilots of a job were told to give way, its next ones are left alone for this long.
+QUIET_S = 1.0
 
 
 class Program:
@@ -36,6 +44,7 @@ class Programs:
         self._context = context
         self._programs: dict[tuple[str, str], Program] = {}
         self._by_job: dict[int, Program] = {}
+        self._gave_way: dict[int, tuple[float, Job | None]] = {}  #: by job: when it last did, and to which job
         self._slots: dict[str, int] = {}
         self.slots = 0  #: of all hosts that are up
         self.is_leading = False
@@ -69,6 +78,7 @@ class Programs:
             if job is None or job.is_final:
                 if program is not None:
                     del self._by_job[job_id], program.jobs[job_id]
+                    self._gave_way.pop(job_id, None)
             elif program is None and job.spec.pilots_of:
                 program = self._by_job[job_id] = self.heard(job.submitted_by, program_of(job.spec))
                 program.jobs[job_id] = job
@@ -85,6 +95,37 @@ class Programs:
     def _wake_all(self) -> None:
         for program in self._programs.values():
             program.has_news.set()
+
+    @property
+    def have_jobs(self) -> bool:
+        """Whether any job of pilots has not ended."""
+        return bool(self._by_job)
+
+    def give_way(self, sessions: Mapping[str, AgentSession], passed: Container[int]) -> Steps[None]:
+        """Tells agents which pilots are to end after their running call. The jobs in `passed` do not wait for room."""
+        context = self._context
+        for job in [program.jobs[job_id] for job_id, program in self._by_job.items()]:
+            if not job.counted or self._is_left_alone(job):
+                continue
+            hosts, rival = hosts_to_leave(context.state, job, passed, context.wall())
+            by_host: dict[str, list[AttemptRef]] = {host: [] for host in hosts if host in sessions}
+            for index, attempt in job.running.items() if by_host else ():
+                if attempt.host in by_host:
+                    by_host[attempt.host].append((job.id, index, attempt.number))
+            for host, pilots in sorted(by_host.items()):
+                sessions[host].send(GiveWay(tuple(pilots)))
+                self._gave_way[job.id] = context.clock(), rival
+            yield
+
+    def _is_left_alone(self, job: Job) -> bool:
+        """Returns whether a job has given way too recently to do so again.
+
+        That is over early once the job that it gave way to has started, so that the next one starts as promptly. But
+        not between two jobs of pilots, which could then take a slot from each other forever without running a call.
+        """
+        at_s, rival = self._gave_way.get(job.id, (-inf, None))
+        is_served = rival is not None and not (rival.ready or rival.spec.pilots_of)
+        return self._context.clock() < at_s + QUIET_S and not is_served
 
     def close_abandoned(self) -> list[CloseJob]:
         """Returns the log commands that close the open jobs of programs which have been silent for a lease.

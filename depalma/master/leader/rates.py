@@ -56,8 +56,8 @@ class Rates:
         self.mean_s.clear()
         self.series = CallSeries(self.mean_s)
 
-    def note_reports(self, reports: Iterable[Report]) -> None:
-        """Counts finished attempts, and updates the moving average of each job's run time."""
+    def note_reports(self, reports: Iterable[Report], is_timed: Callable[[int], bool] = lambda _: True) -> None:
+        """Counts finished attempts, and updates the moving average of the run time of each job that `is_timed`."""
         sums: dict[int, tuple[float, int]] = {}
         number = 0
         for report in reports:
@@ -66,6 +66,8 @@ class Rates:
                 total, count = sums.get(report.job, (0.0, 0))
                 sums[report.job] = (total + max(0.0, report.finished_at - report.started_at), count + 1)
         for job, (total, count) in sums.items():
+            if not is_timed(job):
+                continue
             mean = total / count
             known = self.mean_s.get(job)
             self.mean_s[job] = mean if known is None else known + _WEIGHT * (mean - known)

@@ -20,7 +20,7 @@ from math import inf
 from depalma.master.scheduler.candidates import SLACK_S, HostCandidate, Reservation
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.jobs import Job
-from depalma.master.state.queue.resource_requests import GPUS, ResourceRequest
+from depalma.master.state.queue.resource_requests import GPUS, ResourceRequest, limits_attempts
 
 #: How far a host is from having room for a task; the smallest is the nearest.
 Wait = tuple[float, float, float, str]
@@ -87,4 +87,4 @@ def latest_start(state: ClusterState, request: ResourceRequest, candidate: HostC
 def end_of(job: Job, started_at: float) -> float:
     """Returns when an attempt has ended for certain; inf without a time limit."""
     spec = job.spec
-    return started_at + spec.timeout_s + spec.grace_s + SLACK_S if spec.timeout_s else inf
+    return started_at + spec.timeout_s + spec.grace_s + SLACK_S if limits_attempts(spec) else inf

@@ -58,6 +58,8 @@ class TaskDurations:
 
     def of(self, job: Job) -> float:
         """Returns the expected seconds of one task of the job; inf if nothing is known."""
+        if job.spec.pilots_of:  # Only its program knows how many calls are still to come.
+            return inf
         if job.id not in self._known_s:
             self._known_s[job.id] = job.done.lately_s(_LATEST) or job.spec.timeout_s or None
         known = self._known_s[job.id]

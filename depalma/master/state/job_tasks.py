@@ -244,6 +244,11 @@ class JobTasks(JobRecord):
         """Cancels tasks that are queued or blocked."""
         self._end_waiting(positions, CANCELLED, at, reason, need)
 
+    def dismiss_waiting(self, at: float) -> Steps[None]:
+        """Ends the pilots that are on no host. They have no work of their own, so they count as succeeded."""
+        positions = self.positions_of(QUEUED, BLOCKED)
+        yield from self.cancel_tasks(positions, "", lambda batch, *_: self._end_waiting(batch, SUCCEEDED, at, ""))
+
     def cut_short_blocked(self, positions: list[int], code: int, at: float, reason: str, need: UnmetNeed) -> None:
         """Ends blocked tasks in the state `code`, in which what they have waited for was cut short."""
         self._end_waiting(positions, code, at, reason, need)

@@ -22,10 +22,14 @@ from depalma.master.state.task_states import (
 )
 from depalma.master.state.unmet_needs import UnmetNeed
 from depalma.model import Dependency, Payload
+from depalma.model.attempts.pilots import KEPT_FAILURES, CallCounts
 from depalma.model.jobs import Columns, EachFile
 from depalma.model.software.environments import environment_key
 
 __all__ = ["Attempt", "Job", "Suspension"]
+
+_FAILURE_CHARACTERS = 300
+_MOST_CALLS = 2**53
 
 
 class Job(JobTasks):
@@ -65,6 +69,16 @@ class Job(JobTasks):
         self.removed = True
         if self.resumption is not None:
             self.resumption.checkpoints = {}
+
+    def count_calls(self, more: CallCounts) -> None:
+        """Adds the calls that one of its pilots has run. An agent's figures and texts are kept within bounds."""
+        if (calls := self.calls) is not None:
+            lines = (line[:_FAILURE_CHARACTERS] for line in more.last_failures[-KEPT_FAILURES:])
+            self.calls = CallCounts(
+                min(_MOST_CALLS, calls.succeeded + max(0, more.succeeded)),
+                min(_MOST_CALLS, calls.failed + max(0, more.failed)),
+                (*calls.last_failures, *lines)[-KEPT_FAILURES:],
+            )
 
     def close(self) -> None:
         """Lets no further tasks be added."""

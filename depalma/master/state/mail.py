@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.event_log import Detail, EventRecord
 from depalma.master.state.jobs import Job
+from depalma.master.state.queue.resource_requests import limits_attempts
 from depalma.model.submission.mail import MAIL_WEBHOOK, types_of
 from depalma.model.task_states import DONE_STATES
 
@@ -70,7 +71,7 @@ def due_warnings(state: ClusterState, at: float) -> Iterator[tuple[Job, int, int
     """Yields job, task and percentage for each time-limit warning (50, 80 or 90%) that is due and not yet queued."""
     for job_id, told in state.webhooks.by_name[MAIL_WEBHOOK].begun.items():
         job = state.jobs.get(job_id)
-        if job is None or not job.spec.timeout_s or job.suspension is not None:
+        if job is None or not limits_attempts(job.spec) or job.suspension is not None:
             continue
         types = types_of(job.spec.mail_type)
         steps = [step for step in (50, 80, 90) if f"time_limit_{step}" in types]

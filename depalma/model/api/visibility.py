@@ -35,6 +35,7 @@ from depalma.model.api.views import (
     TaskFailure,
     TaskView,
 )
+from depalma.model.attempts.pilots import CallCounts
 from depalma.model.data.attachments import Attached
 from depalma.model.data.checkpoints import CheckpointView, UnusedCheckpoint, VersionView
 from depalma.model.data.hub import HubPin
@@ -139,7 +140,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         everybody="id name user kind state priority tags group submitted_at started_at finished_at code_index tasks "
         "exit_code reason open archived removed submitted_by never_starts progress paused_s paused_since asked uses "
         "time_left_s verdict after dependents parent children kept_on_hosts lifetimes waits_for_storage "
-        "is_cancelled starts_at readers awaits_tasks graph cancelled_for actions",
+        "is_cancelled starts_at readers awaits_tasks graph cancelled_for calls actions",
         readers="command command_line failure cause advice checkpoint warnings warned_tasks",
     ),
     Asked: _seen_by(
@@ -151,6 +152,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     AskedOption: _seen_by(readers="field label kind value"),
     WarnedTask: _seen_by(readers="task warnings"),
     TaskCounts: _seen_by(everybody="total queued running succeeded failed cancelled lost pruned reused"),
+    CallCounts: _seen_by(everybody="succeeded failed", readers="last_failures"),
     Advice: _seen_by(readers="purpose command retry_with"),
     Progress: _seen_by(everybody="fraction ends_at", readers="values"),
     CurrentUse: _seen_by(everybody="tasks cpus memory_bytes max_memory_bytes gpu given_cpus memory_limit_bytes"),

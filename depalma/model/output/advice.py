@@ -16,10 +16,11 @@ def advice_for(job: Mapping[str, Any]) -> tuple[Advice, ...]:
     failure, asked = job.get("failure"), job.get("asked")
     if not failure or not asked:
         return ()
-    if higher_limit := retry_with_higher_limit(job):
+    is_repeatable = not job.get("calls")  # Only its program can repeat a call that has skipped the log.
+    if is_repeatable and (higher_limit := retry_with_higher_limit(job)):
         return (higher_limit,)
     advice = [Advice("to see all its output", f"depalmactl logs {failure['task']}")] if failure["host"] else []
-    if not job.get("removed"):
+    if is_repeatable and not job.get("removed"):
         if job["kind"] == "command" and (asked.get("project") or {}).get("name"):
             hint = " (add the script's directory, if any)" if asked.get("has_script") else ""
             advice.append(Advice(f"to run it with your edits{hint}", command_with_edits(job)))

@@ -12,6 +12,7 @@ from depalma import items
 from depalma.master.blobs.host_links import HostLink
 from depalma.master.state.commands import AddTasks, CloseJob, HostLost
 from depalma.model import Payload
+from depalma.model.attempts.pilots import CallCounts
 from depalma.model.protocols.blobs import AdmitProgram, Call, Holdings, Peer, Reply
 from tests.unit.api.conftest import Bench, wait_until
 
@@ -109,3 +110,43 @@ async def test_the_jobs_of_a_program_are_closed_after_a_lease_without_a_poll(ben
     assert [command.job for command in master.programs.close_abandoned()] == [job]
     master.apply(CloseJob("", polled, time.time()))
     await poll
+
+
+async def test_a_job_of_pilots_shows_its_calls_and_offers_no_way_to_repeat_them(bench: Bench) -> None:
+    host(bench, "h1")
+    job = pilots(bench)
+    bench.assign(job, 0, 1)
+    bench.finish(job, 0, calls=CallCounts(7, 1, ("KeyError: 1",)))
+    bench.finish(job, 1, outcome="failed", signal=9, error="killed", error_code="memory_limit")
+    bench.master.apply(CloseJob("", job, time.time()))
+    view = await bench.get(f"/v1/jobs/{job}")
+    assert view["calls"] == {"succeeded": 7, "failed": 1, "last_failures": ["KeyError: 1"]}
+    assert not {"retry", "again", "again_task"} & set(view["actions"])
+    assert [one["command"] for one in view["advice"]] == [f"depalmactl logs {job}.1"]
+    for method, path in (("GET", f"tasks/{job}.0/call"), ("POST", f"jobs/{job}/like"), ("POST", f"jobs/{job}/retry")):
+        async with bench.http.request(
+            method, f"{bench.url}/v1/{path}", json={} if method == "POST" else None
+        ) as answer:
+            assert "only its program knows its calls" in await answer.text()
+
+
+async def test_a_token_has_only_its_own_programs_and_others_read_no_failures(bench: Bench) -> None:
+    admitted, tokens = host(bench, "h1"), {}
+    for name in ("ann", "bob"):
+        await bench.post("/v1/users", {"name": name, "role": "user"}, 201)
+        made = await bench.post(f"/v1/users/{name}/tokens", {}, 201)
+        tokens[name] = {"Authorization": f"Bearer {made['token']}"}
+    spec = {"kind": "function", "function": "m:f", "open": True, "count": 2, "pilots_of": "p.1"}
+    job = (await bench.post("/v1/jobs", spec, 201, headers=tokens["ann"]))["id"]
+    bench.assign(job, 0, 1)
+    bench.finish(job, 1, outcome="moved", started_at=1.0, calls=CallCounts(0, 1, ("KeyError: 'secret'",)))
+    wanted = {"program": "p", "doubted": [[job, 1, 1]], "slots": 4}
+    for other in (tokens["bob"], {}):
+        assert await bench.post("/v1/pilots", wanted, headers=other) == {"hosts": [], "moved": [], "slots": 4}
+    assert not admitted
+    answer = await bench.post("/v1/pilots", {"program": "p", "slots": 4}, headers=tokens["ann"])
+    assert [(order.user, order.ticket) for order in admitted] == [("ann", answer["hosts"][0]["ticket"])]
+    bench.finish(job, 0)
+    bench.master.apply(CloseJob("", job, time.time()))
+    assert "secret" in (await bench.get(f"/v1/jobs/{job}", headers=tokens["ann"]))["reason"]
+    assert "secret" not in str(await bench.get(f"/v1/jobs/{job}", headers=tokens["bob"]))

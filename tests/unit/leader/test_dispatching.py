@@ -21,6 +21,7 @@ from depalma.master.leader.agent_sessions import AgentSessions
 from depalma.master.leader.dispatch_loop import DispatchLoop
 from depalma.master.leader.host_capacity import HostCapacity
 from depalma.master.leader.leases import Leases
+from depalma.master.leader.programs import Programs
 from depalma.master.leader.rates import Rates
 from depalma.master.state import commands as c
 from depalma.master.state.cluster_state import ClusterState
@@ -102,7 +103,7 @@ async def test_an_argument_that_does_not_come_holds_up_no_other_job(
         blobs = BlobService(BlobStore(tmp_path / "blobs"), {"m2": url}, "token")
         leader = StubLeader(ClusterStateMachine(), blobs, ClusterConfig(masters=(), hosts=()), Rates(time.monotonic))
         sessions = AgentSessions(leader, Leases(leader.config.settings.lease_times))  # type: ignore[arg-type]
-        loop = DispatchLoop(leader, sessions, HostCapacity(leader, sessions))  # type: ignore[arg-type]
+        loop = DispatchLoop(leader, sessions, HostCapacity(leader, sessions), Programs(leader))  # type: ignore[arg-type]
         for name in ("h1", "h2"):
             await leader.execute(c.AddHost("", name, (), {}, 0, 4, 0, 1.0))
             await leader.execute(c.HostUp(name, "i1", FACTS, 1.0))

@@ -303,6 +303,18 @@ def _task_lines(job: JobViewJson, only_task: TaskViewJson | None) -> Lines:
     ]
 
 
+def _call_lines(job: JobViewJson) -> Lines:
+    """Returns the lines of a job with `durable=False`: its counts of calls and their last failures."""
+    if not (calls := job.get("calls")):
+        return []
+    so_far = "; counted about every ten seconds" if job["finished_at"] is None else ""
+    return [
+        ("Calls", f"{calls['succeeded']:,} succeeded, {calls['failed']:,} failed{so_far}"),
+        *(("Failed call", clean(line)) for line in calls["last_failures"]),
+        ("Durable", "no: each task only holds a worker, to which the program sends its calls"),
+    ]
+
+
 def _job_lines(job: JobViewJson, directories: JobDirectoriesJson | None, only_task: TaskViewJson | None) -> Lines:
     """Returns heading and value of each line of `show JOB`. The caller drops those without a value."""
     tasks = job["tasks"]
@@ -316,6 +328,7 @@ def _job_lines(job: JobViewJson, directories: JobDirectoriesJson | None, only_ta
         ("Reason", job["verdict"] or job["reason"]),
         *(("Warning", text) for text in job["warnings"]),
         ("Exit code", job["exit_code"]),
+        *_call_lines(job),
         *_task_lines(job, only_task),
         *progress_lines(job),
         ("User", job["user"]),

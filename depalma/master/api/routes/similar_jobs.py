@@ -42,6 +42,7 @@ from depalma.master.api.submission import check_spec, prepare_command, prepare_p
 from depalma.master.api.task_copies import chosen_arguments, first_argument, spec_of_task
 from depalma.master.api.views.job_details import input_names
 from depalma.master.blobs.attached import payloads_of_spec
+from depalma.master.state.handlers.pilots import without_calls
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.awaited_ends import end_of
 from depalma.master.state.queue.dependencies import doomed
@@ -323,6 +324,8 @@ def _check_can_be_copied(job: Job, task: int | None, changes: dict[str, Any]) ->
 
     Errors: Problem job_removed, bad_field.
     """
+    if job.spec.pilots_of:
+        raise Problem("bad_field", without_calls(job.id))
     if task is not None and changes.keys() & {"count", "first_index", "indices", "hosts"}:
         raise Problem("bad_field", f"the copy of a task takes no other array or hosts; for these, copy job {job.id}")
     if job.removed:

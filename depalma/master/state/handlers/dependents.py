@@ -98,7 +98,7 @@ def _cancelled_for(job: Job, source: Job) -> Steps[Iterable[int] | None]:
 
     The range of cancelled tasks is left out, since `Job.wait_again` reopens it anyway.
     """
-    if job.removed:
+    if job.removed or job.spec.pilots_of:
         return None
     if job.sources is not None and not job.cancelled:
         causes = yield from _first_causes(job)

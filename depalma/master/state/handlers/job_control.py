@@ -26,6 +26,7 @@ from depalma.master.state.handlers.job_changes import (
     rerun_problem,
     was_cancelled,
 )
+from depalma.master.state.handlers.pilots import without_calls
 from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field, range_problem, tags_problem, text_problem
 from depalma.master.state.jobs import Job, Suspension
@@ -184,6 +185,8 @@ def retry_jobs(
 
 def retry_problem(state: ClusterState, job: Job, command: RetryJobs) -> LogCommandRejected | None:
     """Refuses the retry of a job that was removed, is cancelled and may not rerun, or cannot take the changes."""
+    if job.spec.pilots_of:
+        return LogCommandRejected("bad_field", without_calls(job.id))
     if job.removed:
         return LogCommandRejected("job_removed", f"the files of job {job.id} were removed, so it cannot run again")
     if job.cancelled and not command.cancelled:

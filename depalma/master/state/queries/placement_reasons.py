@@ -154,6 +154,8 @@ def _job_lines(state: ClusterState, job: Job, quotes: Quotes) -> list[str]:
             f"{job.state()}: {counts.succeeded} of {counts.total} tasks succeeded, {counts.failed} failed, "
             f"{counts.cancelled} cancelled, {counts.lost} lost{early}"
         ]
+        if job.calls is not None:
+            lines.append(f"its tasks held workers: {job.calls.succeeded} calls succeeded, {job.calls.failed} failed")
         if job.cancelled:
             lines.append(_cancel_line(job))
         told = job.first if alone else telling_task(job)

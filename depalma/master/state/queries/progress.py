@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.jobs import Job
+from depalma.master.state.queue.resource_requests import limits_attempts
 from depalma.master.state.steps import BATCH, Steps, batches
 from depalma.model.output.progress import PROGRESS, CurrentGpuUse, CurrentUse, Progress, TaskSample
 from depalma.model.output.reported_values import LastValues, picked
@@ -60,7 +61,7 @@ def has_stored_values(job: Job) -> bool:
 
 def job_progress(state: ClusterState, job: Job) -> Progress | None:
     """Returns how far a job is, with each ended task counted as done; None if no task has reported."""
-    if job.id not in state.samples and not job.done.has_values:
+    if job.spec.pilots_of or (job.id not in state.samples and not job.done.has_values):
         return None
     if job.total == 1:
         return task_progress(state, job, job.first)
@@ -146,7 +147,7 @@ def job_warnings(state: ClusterState, job: Job) -> tuple[str, ...]:
 
 def time_left_s(state: ClusterState, job: Job, now: float) -> float | None:
     """Returns the time until the first running task reaches its time limit; None if none will."""
-    if not job.spec.timeout_s or len(job.running) == job.awaiting_room:
+    if not limits_attempts(job.spec) or len(job.running) == job.awaiting_room:
         return None
     starts = {index: attempt.started_at or now for index, attempt in job.running.items()}
     starts.update((sample.task, sample.counted_since) for sample in live_samples(state, job))

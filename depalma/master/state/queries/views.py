@@ -36,6 +36,7 @@ from depalma.model import (
     TaskView,
 )
 from depalma.model.api.quotes import NO_QUOTES, Quotes
+from depalma.model.attempts.pilots import CallCounts
 from depalma.model.attempts.signals import status_in_words
 from depalma.model.data.checkpoints import CheckpointView
 from depalma.model.data.working_directory import left_files
@@ -43,6 +44,7 @@ from depalma.model.machines.hosts import NO_SANDBOX, Isolation
 from depalma.model.software.code_tree import CodeEntry
 from depalma.model.submission.typed_commands import command_line
 from depalma.model.task_states import WAITING_STATES
+from depalma.model.text.amounts import counted
 
 __all__ = [
     "code_standing", "code_view", "command_of", "host_view", "job_cause", "job_reason", "job_view", "task_cause",
@@ -88,6 +90,7 @@ def job_view(state: ClusterState, job: Job, quotes: Quotes = NO_QUOTES) -> JobVi
         awaits_tasks=job.awaits_tasks,
         graph=spec.graph,
         cancelled_for=job.cancelled_for,
+        calls=job.calls,
     )
 
 
@@ -116,9 +119,17 @@ def job_reason(job: Job, quotes: Quotes = NO_QUOTES) -> str:
     index = telling_task(job)
     record = job.outcome(index) if index >= 0 else None
     if record is None:
-        return ""
+        return _failed_calls(job.calls, quotes)
     why = _why(record) if quotes.job else _exit_status(record) or quotes.of_job(_why(record))
     return f"task {job.id}.{index} {record.state}" + (f": {why}" if why else "")
+
+
+def _failed_calls(calls: CallCounts | None, quotes: Quotes) -> str:
+    """Returns in one line how many calls of a job's pilots have failed, and why the last one did; empty if none has."""
+    if calls is None or not calls.failed:
+        return ""
+    last = f", the last with {calls.last_failures[-1]}" if calls.last_failures and quotes.job else ""
+    return f"{calls.failed} of {counted(calls.succeeded + calls.failed, 'call')} failed{last}"
 
 
 def job_cause(job: Job) -> str:

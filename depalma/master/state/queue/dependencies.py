@@ -167,6 +167,8 @@ def settle(state: ClusterState, job: Job, at: float) -> None:
 
 def settle_in_steps(state: ClusterState, job: Job, at: float) -> Steps[None]:
     """Settles a changed job and its dependents in steps, since one end may release or cancel any number of tasks."""
+    if job.spec.pilots_of and job.queued and not job.open:
+        yield from job.dismiss_waiting(at)
     state.settle_alone(job, at)
     if job.id in state.dependents:
         yield from _follow(state, job, at)

@@ -74,7 +74,7 @@ class ResourceRequest(NamedTuple):
 def request_of(spec: JobSpec, code_index: int, environment: str = "", *, is_personal: bool = False) -> ResourceRequest:
     """Returns the request of a job that runs `spec` with the code of `code_index`."""
     needs = needs_of(spec) if spec.memory_bytes or wants_gpus(spec) or spec.resources else ()
-    ends_within_s = within(spec.timeout_s + spec.grace_s) if spec.timeout_s else 0.0
+    ends_within_s = within(spec.timeout_s + spec.grace_s) if limits_attempts(spec) else 0.0
     own_slots = slots_of(spec.cpus)
     alternatives: tuple[ResourceRequest, ...] = ()
     for number in range(len(spec.alternatives)):
@@ -96,6 +96,11 @@ def _card_filter(spec: JobSpec) -> CardFilter:
     if not (spec.gpu_model or spec.gpu_memory_bytes or drivers):
         return ANY_CARD
     return CardFilter(spec.gpu_model, spec.gpu_memory_bytes, shares=not fixed_gpus(spec), drivers=drivers)
+
+
+def limits_attempts(spec: JobSpec) -> bool:
+    """Returns whether a job's attempts have a time limit. That of a pilot holds for each of its calls instead."""
+    return bool(spec.timeout_s and not spec.pilots_of)
 
 
 def gang_size(spec: JobSpec) -> int:

@@ -23,6 +23,7 @@ from depalma.master.state.task_keys import TaskKeys, TaskKeysRecord
 from depalma.master.state.task_states import BLOCKED, FINAL_CODES
 from depalma.master.state.unmet_needs import UnmetNeed
 from depalma.model import Dependency, HostFacts, HostState, JobSpec, Payload
+from depalma.model.attempts.pilots import CallCounts
 from depalma.model.data.storage_holds import StorageHold
 from depalma.model.jobs import Alternative
 from depalma.model.machines.gpus import Card
@@ -76,6 +77,7 @@ class JobRecord(Struct, array_like=True, gc=False):
     keeps_arguments: bool = False
     keys: TaskKeysRecord | None = None
     pairs: list[PairTable] | None = []
+    calls: CallCounts | None = None
 
 
 class HostRecord(Struct, array_like=True, gc=False):
@@ -177,6 +179,7 @@ def job_record(
         job.keeps_arguments,
         job.keys.record() if job.keys is not None else None,
         None if job.pairs is None else [pairs.table for pairs in job.pairs.values()],
+        job.calls,
     )
 
 
@@ -207,7 +210,7 @@ def job_of(record: JobRecord, seen: dict[Payload, Payload]) -> Job:
     job.asleep, job.suspension, job.added = record.asleep, record.suspension, record.added or NOTHING_ADDED
     job.resumption, job.unmet_need = record.resumption, record.unmet_need
     job.sources, job.removed = record.sources, record.removed
-    job.keeps_arguments = record.keeps_arguments
+    job.keeps_arguments, job.calls = record.keeps_arguments, record.calls
     if record.keys is not None:
         job.keys = TaskKeys.of(record.keys)
     if job.pairs is None and record.pairs is not None:

@@ -28,7 +28,8 @@ const Vital = ({ label, value, share, warns, children }) => html`
   </div>
 `;
 
-function progressVital({ progress, tasks }) {
+function progressVital({ progress, tasks, calls }) {
+  if (calls) return html`<${Vital} label="Workers" value=${number(tasks.running)}>${number(tasks.queued)} more are asked for<//>`;
   const share = progress?.fraction ?? (tasks.total > 1 ? doneTasks(tasks) / tasks.total : null);
   if (share == null) return null;
   const note = remaining(progress)
@@ -199,6 +200,25 @@ export function askedFacts({ id, asked, priority, finished_at }, formats = ROUND
   };
   for (const { label, kind, value } of asked.options ?? []) facts[label] = (formats[kind] ?? SHOWN[kind] ?? String)(value);
   return facts;
+}
+
+/** The calls of a job with `durable=False`. */
+export function Calls({ job: { id, calls, finished_at } }) {
+  if (!calls) return null;
+  const facts = {
+    Succeeded: number(calls.succeeded),
+    Failed: calls.failed > 0 && number(calls.failed),
+    "Last failures": calls.last_failures.length > 0 && calls.last_failures.map((line) => html`<p>${code(line)}</p>`),
+  };
+  return html`
+    <${Card} title="Calls" command=${ctl("show", id)}>
+      <${Facts} facts=${facts} />
+      <p class="note">
+        This job is not durable: each task only holds a worker, to which the program sends its calls.
+        ${!finished_at && " They are counted about every ten seconds."}
+      </p>
+    <//>
+  `;
 }
 
 export function Asked({ job }) {

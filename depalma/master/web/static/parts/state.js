@@ -1,6 +1,6 @@
 // States of jobs, tasks, hosts, GPUs and masters: always an icon and a word, and a tone only besides.
 
-import { capital, duration, NOTHING, number, percent, percentDone } from "../core/format.js";
+import { capital, count, duration, NOTHING, number, percent, percentDone } from "../core/format.js";
 import { html } from "../core/html.js";
 import { now } from "../core/live.js";
 import STATES from "../state-table.js"; // The master makes this module from its table of states.
@@ -88,7 +88,15 @@ export function Reported({ state, progress }) {
 
 /** Only work that is done fills the bar: tasks that have ended, and what running ones have reported. */
 export function Progress({ job }) {
-  const { tasks, progress } = job;
+  const { tasks, progress, calls } = job;
+  if (calls) {
+    return html`
+      <span class="gauge">
+        <span>${count(calls.succeeded + calls.failed, "call")}${tasks.running > 0 && ` · ${count(tasks.running, "worker")}`}</span>
+        ${calls.failed > 0 && html`<${State} state="failed">${number(calls.failed)} failed<//>`}
+      </span>
+    `;
+  }
   if (tasks.total === 1 && tasks.running && progress?.fraction != null) return html`<${Reported} ...${job} />`;
   const done = doneTasks(tasks);
   const failed = failedTasks(tasks);

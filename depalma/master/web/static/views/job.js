@@ -10,7 +10,7 @@ import { Chart, runningTotal } from "../parts/chart.js";
 import { removeJob } from "../parts/job-removal.js";
 import { controlJobs, editJob, JOB_CONTROL, retryJobs, setReaders, toggleKeeping } from "../parts/job-actions.js";
 import { jobTitle, reasonOf } from "../parts/job-columns.js";
-import { Asked, Details, Vitals } from "../parts/job-facts.js";
+import { Asked, Calls, Details, Vitals } from "../parts/job-facts.js";
 import { JobGraph } from "../parts/job-graph.js";
 import { Ports } from "../parts/job-ports.js";
 import { FEW_TASKS, TaskList, TaskMap, TaskRows } from "../parts/job-tasks.js";
@@ -147,7 +147,7 @@ const Callout = ({ text, children, ...look }) => html`
   <//>
 `;
 
-const isMostlyGood = ({ state, tasks }) => FAILED.includes(state) && tasks.succeeded > tasks.total / 2;
+const isMostlyGood = ({ state, tasks, calls }) => FAILED.includes(state) && !calls && tasks.succeeded > tasks.total / 2;
 
 function Badge({ job }) {
   if (!isMostlyGood(job)) return html`<${State} state=${shownState(job)} />`;
@@ -158,7 +158,7 @@ function Badge({ job }) {
 function Failure({ job }) {
   const { succeeded, total } = job.tasks;
   const canRetry = job.actions.includes("retry");
-  const summary = total > 1 ? `${number(succeeded)} of ${count(total, "task")} succeeded. ` : "";
+  const summary = total > 1 && !job.calls ? `${number(succeeded)} of ${count(total, "task")} succeeded. ` : "";
   // The output of a single task follows right below, so its last lines are not repeated here.
   const stderr = total > 1 && !isMostlyGood(job) && job.failure?.stderr;
   const advice = ({ purpose, command }) => html`<div class="row">${capital(purpose)}: <${Command} text=${command} /></div>`;
@@ -243,6 +243,7 @@ function Body({ job, query, me }) {
     ${job.removed && html`<${Notice} tone="idle" icon="record">Its files, results and checkpoints were removed.<//>`}
     ${me.submits && !me.mayRead(job) && !job.archived && html`<${NotReader} job=${job} me=${me} />`}
     <${Vitals} job=${job} />
+    <${Calls} job=${job} />
     <${Reuse} job=${job} />
     <${Ports} job=${job} />
     ${(job.after?.length > 0 || job.dependents?.length > 0) && html`<${JobGraph} job=${job} />`}

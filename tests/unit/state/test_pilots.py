@@ -1,0 +1,83 @@
+"""Jobs of pilots in the state: what they may have, how they end, and what they tell of their calls."""
+
+from __future__ import annotations
+
+import pytest
+
+from depalma.master.jobarchive import record
+from depalma.master.scheduler.backfill import end_of
+from depalma.master.state import commands as c
+from depalma.master.state.queries.views import job_view
+from depalma.master.state.steps import at_once
+from depalma.model import Dependency, JobSpec
+from depalma.model.api.quotes import ALL_QUOTES
+from depalma.model.attempts.pilots import CallCounts
+
+PILOTS = {"kind": "function", "argv": (), "function": "m:f", "open": True, "pilots_of": "p.1"}
+
+
+@pytest.mark.parametrize(
+    ("wrong", "named"),
+    [
+        ({"kind": "command", "argv": ("true",), "function": ""}, "pilots_of"),
+        ({"open": False}, "pilots_of"),
+        ({"pilots_of": "p" * 201}, "pilots_of"),
+        ({"checkpoint": "ckpt"}, "checkpoint: not possible with durable=False"),
+        ({"restartable": False}, "restartable: not possible with durable=False"),
+    ],
+)
+def test_what_needs_the_log_is_refused(bench, wrong, named):
+    assert bench.refused(c.SubmitJob("", JobSpec(**PILOTS | wrong), bench.tick())).message.startswith(named)
+
+
+def test_closing_ends_the_queued_pilots_and_those_that_come_back(bench):
+    bench.host(slots=4)
+    job = bench.submit(5, **PILOTS)
+    bench.assign((1, 0, 1), (1, 1, 1), (1, 2, 1))
+    bench.finish((1, 0, 1), outcome="moved", started_at=1.0)
+    bench.ok(c.CloseJob("", 1, bench.tick()))
+    assert (job.queued, len(job.running)) == (0, 2)
+    bench.finish((1, 1, 1), outcome="moved", started_at=1.0)
+    bench.lose()
+    assert job.state() == "succeeded"
+    assert {(job.outcome(task).state, job.outcome(task).host) for task in range(5)} == {("succeeded", "")}
+    assert sorted(job.histories) == [0, 1, 2], "its program can still learn that these have moved"
+    bench.check_snapshot()
+
+
+def test_a_pilot_that_a_call_has_ended_never_runs_again(bench):
+    bench.host()
+    job = bench.submit(2, **PILOTS, retries=3, timeout_retries=3, timeout_s=5)
+    bench.assign((1, 0, 1), (1, 1, 1))
+    assert end_of(job, 0.0) == float("inf"), "the time limit is that of each call"
+    bench.finish((1, 0, 1), outcome="failed", signal=9)
+    bench.finish((1, 1, 1), outcome="timed_out")
+    assert job.counts().failed == 2
+    assert "only its program knows its calls" in bench.refused(c.RetryJobs("", (1,), bench.tick())).message
+
+
+def test_the_retry_of_what_it_waited_for_does_not_revive_it(bench):
+    bench.host()
+    bench.submit()
+    job = bench.submit(**PILOTS, after=(Dependency(1),))
+    bench.assign((1, 0, 1))
+    bench.finish((1, 0, 1), outcome="failed", exit_code=1)
+    assert bench.ok(c.RetryJobs("", (1,), bench.tick(), cancelled=True, revives_dependents=True)) == (1,)
+    assert job.state() == "cancelled"
+
+
+def test_calls_are_counted_once_and_outlast_snapshots_and_the_archive(bench):
+    bench.host()
+    job = bench.submit(2, **PILOTS)
+    bench.assign((1, 0, 1), (1, 1, 1))
+    for _ in range(2):
+        bench.finish((1, 0, 1), calls=CallCounts(10, 4, tuple("abcd")))
+    bench.finish((1, 1, 1), outcome="moved", started_at=1.0, calls=CallCounts(4, 2, ("e", "KeyError: 1")))
+    bench.check_snapshot()
+    bench.ok(c.CloseJob("", 1, bench.tick()))
+    view, archived = job_view(bench.state, job, ALL_QUOTES), record.pack(at_once(record.take(job)))
+    assert view.calls == CallCounts(14, 6, (*"bcde", "KeyError: 1"))
+    assert (view.state, view.reason) == ("failed", "6 of 20 calls failed, the last with KeyError: 1")
+    assert job_view(bench.state, job).reason == "6 of 20 calls failed"
+    assert record.view(archived).calls == record.unpack(archived.detail).calls == view.calls
+    assert record.view(archived).state == record.unpack(archived.detail).state() == "failed"
