@@ -34,6 +34,7 @@ from depalma.master.state.task_states import (
 )
 from depalma.master.state.unmet_needs import UnmetNeed
 from depalma.model import AttemptRef, Dependency, JobSpec, Payload, TaskCounts, TaskState
+from depalma.model.attempts.pilots import CallCounts
 from depalma.model.attempts.stop_order import StopOrder
 from depalma.model.data.each_file import lacks_tasks
 from depalma.model.data.storage_holds import StorageHold
@@ -109,6 +110,7 @@ class JobRecord:
         "asleep",
         "awaiting_room",
         "blocked",
+        "calls",
         "cancel_reason",
         "cancelled",
         "cancelled_by",
@@ -211,6 +213,7 @@ class JobRecord:
         self.histories: dict[int, AttemptHistory] = {}  #: by position
         self.resumption: Resumption | None = None
         self.sources: JobSources | None = None
+        self.calls = CallCounts() if spec.pilots_of else None  #: those of its pilots that have ended
         self.keys = TaskKeys() if spec.reuse else None
         self.done = NOTHING_DONE  #: the outcomes of finished tasks, in order of completion
         self.tally = [0] * len(WORDS)  #: finished tasks by state
@@ -386,7 +389,9 @@ class JobRecord:
         for code in UNDONE_CODES:
             if self.tally[code]:
                 return WORDS[code]
-        return "cancelled" if self.cancelled else "succeeded"
+        if self.cancelled:
+            return "cancelled"
+        return "failed" if self.calls is not None and self.calls.failed else "succeeded"
 
     @property
     def exit_code(self) -> int | None:

@@ -76,6 +76,7 @@ _BROUGHT_BACK = "RetryJobs of what it waited for"
 _RECOMPUTED = "its result was lost (RecomputeResult, FinishTasks)"
 _WAITS_AGAIN = "RetryJobs of a cancelled job that waits for another one"
 _NO_BEST = "the job whose best task it takes has none"
+_DISMISSED = "CloseJob, if it is a pilot"
 _PRUNED = "any end but a success, after ReachRungs or PruneTasks has marked it"
 _PRUNED_WAITING = "the partner whose success it waited for was pruned"
 _AS_UNSUSPENDED = "the same causes as for a task that is not suspended"
@@ -86,6 +87,8 @@ _RESUMED = "ResumeJobs"
 TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
     ("held", "cancelled"): _CANCELLED_WAITING,
     ("held", "failed"): _NO_BEST,
+    ("held", "succeeded"): _DISMISSED,
+    ("blocked", "succeeded"): _DISMISSED,
     ("held", "queued"): "ReleaseJobs",
     ("held", "blocked"): "ReleaseJobs, and what it waits for has not ended",
     ("blocked", "held"): "HoldJobs",
@@ -97,7 +100,7 @@ TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
     ("queued", "assigned"): "AssignTasks",
     ("queued", "cancelled"): "CancelJobs, CancelTasks; PassTime: its start deadline",
     ("queued", "failed"): "FailQueuedTasks",
-    ("queued", "succeeded"): "ReuseTasks",
+    ("queued", "succeeded"): f"ReuseTasks; {_DISMISSED}",
     ("assigned", "running"): "StartTasks",
     ("assigned", "queued"): _AGAIN,
     ("assigned", "succeeded"): "FinishTasks",

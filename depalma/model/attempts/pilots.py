@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 KEPT_FAILURES = 5
 
 
-class CallCounts(Struct, frozen=True, array_like=True, gc=False):
+class CallCounts(Struct, frozen=True, gc=False):
     """The calls that a pilot, or all pilots of a job, have run."""
 
     succeeded: int = 0

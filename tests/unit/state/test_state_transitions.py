@@ -19,6 +19,7 @@ from depalma.model.jobs import DataVersion, EachFile
 from depalma.model.submission.sources import Source, SourceGroup
 from tests.unit.state.pipeline_makers import CALL, large
 from tests.unit.state.reuse_makers import comparison
+from tests.unit.state.test_pilots import PILOTS
 
 pytestmark = pytest.mark.one_python
 
@@ -250,6 +251,14 @@ def moves_of_a_cancelled_job(make_bench, word: str) -> set[tuple[str, str]]:
     return bench.seen
 
 
+def moves_of_pilots(make_bench) -> set[tuple[str, str]]:
+    """Returns the moves of pilots that wait when their job is closed."""
+    bench = make_bench()
+    for waits in ({"hold": True}, {"start_at": bench.now + 100}):
+        bench.ok(c.CloseJob("", bench.submit(**PILOTS, **waits).id, bench.tick()))
+    return bench.seen
+
+
 @pytest.mark.parametrize("word", REACHABLE)
 def test_moves(word, make_bench):
     """What happens from a state, over all commands and kinds of job, is exactly what the table says."""
@@ -257,7 +266,7 @@ def test_moves(word, make_bench):
     in_gangs = {pair for pair in moves_in_a_gang(make_bench) if pair[0] == word}
     found = moves_from(make_bench, word) | moves_of_dependents(make_bench) | moves_after_lost_results(make_bench)
     found |= moves_without_files(make_bench) | moves_without_best(make_bench)
-    found |= moves_by_reuse(make_bench) | moves_without_outputs(make_bench)
+    found |= moves_by_reuse(make_bench) | moves_without_outputs(make_bench) | moves_of_pilots(make_bench)
     if word in ("failed", "timed_out", "lost"):
         found |= moves_from(make_bench, word, suspended=True) | moves_of_a_cancelled_job(make_bench, word)
 

@@ -13,6 +13,7 @@ from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.routes.archived_jobs import or_archived
 from depalma.master.api.routes.tasks import find_task
 from depalma.master.state.handlers.lost_results import is_on_host_only
+from depalma.master.state.handlers.pilots import without_calls
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.sources import cause_of
 from depalma.model import JobSpec
@@ -36,6 +37,8 @@ async def call(api: Api, request: web.Request) -> web.StreamResponse:
     spec, blobs, task = job.spec, api.services.blobs, f"{job.id}.{index}"
     if spec.kind != "function":
         raise Problem("no_result", f"task {task} runs a command, and no function; `depalmactl show {task}` has it")
+    if spec.pilots_of:
+        raise Problem("no_result", without_calls(job.id))
     if users_variables(spec.env) and not may_copy(api.caller, job):
         raise refusal(f"job {job.id} has variables, which may be secret, so only whoever submitted it gets its calls")
     if job.removed:

@@ -136,6 +136,8 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | L
             job = touched[job_id] = state.jobs[job_id]
         host.release(ref, attempt, job.request_of(attempt), at)
         recorded.append(ref)
+        if report.calls is not None:
+            job.count_calls(report.calls)
         if report.rungs:  # It is too late to stop it, but the others are compared with it.
             pruning.enter(state, job, report.task, report.rungs, has_succeeded=report.outcome == "succeeded")
         if report.fault is not None and state.replays_before(5):  # Old rule: faults do not count.
@@ -248,6 +250,8 @@ def _may_retry(job: Job, index: int, code: int, exit_code: int | None) -> bool:
     failures, timeouts, losses = (history.failures, history.timeouts, history.losses) if history else (0, 0, 0)
     if code == LOST:
         return spec.lost_retries < 0 or losses < spec.lost_retries
+    if spec.pilots_of:  # Its program repeats the call that has ended it.
+        return False
     if code == TIMED_OUT and (history.resumes if history else 0) < spec.resume_on_timeout:
         return True
     if code == TIMED_OUT and spec.timeout_retries >= 0:

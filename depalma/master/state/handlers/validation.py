@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from depalma import items
 from depalma.master.state.commands import LogCommandRejected
+from depalma.master.state.handlers.pilots import pilots_problem
 from depalma.master.state.printable_text import is_plain, shown
 from depalma.master.state.queue.label_constraints import ALLOWED, rule_of
 from depalma.master.state.queue.resource_requests import GPUS, MEMORY, gang_size
@@ -163,7 +164,7 @@ def spec_problem(spec: JobSpec) -> LogCommandRejected | None:
     wrong = wrong or _image_problem(spec) or _reuse_problem(spec)
     wrong = wrong or _indices_problem(spec) or _project_problem(spec) or _data_problem(spec) or _ports_problem(spec)
     wrong = wrong or _terminal_problem(spec) or _alternatives_problem(spec) or _resumption_problem(spec)
-    wrong = wrong or _prune_problem(spec) or _each_file_problem(spec)
+    wrong = wrong or _prune_problem(spec) or _each_file_problem(spec) or pilots_problem(spec)
     if (wrong := wrong or _ranges_problem(spec, _OTHER_RANGES)) is None:
         _last_good[:] = [options]
     return wrong
