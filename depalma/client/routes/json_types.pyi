@@ -142,6 +142,11 @@ class BulkOutcomeJson(TypedDict, total=False):
     not_allowed: int
     not_done: list[str]
 
+class CallCountsJson(TypedDict, total=False):
+    succeeded: int
+    failed: int
+    last_failures: list[str]
+
 class CheckpointViewJson(TypedDict, total=False):
     version: int
     committed_at: float
@@ -847,6 +852,7 @@ class JobSpecJson(TypedDict, total=False):
     by: str
     option_places: list[str]
     no_reuse: bool
+    pilots_of: str
 
 class JobUsageJson(TypedDict, total=False):
     cpus: float
@@ -924,6 +930,7 @@ class JobViewJson(TypedDict, total=False):
     awaits_tasks: bool
     graph: GraphStepJson | None
     cancelled_for: int | None
+    calls: CallCountsJson | None
     actions: list[str]
     asked: AskedJson | None
     advice: list[AdviceJson]
@@ -1275,6 +1282,11 @@ class PayloadJson(TypedDict, total=False):
     inline: str
     digest: str
     size_bytes: int
+
+class PilotHostsJson(TypedDict, total=False):
+    hosts: list[IntroductionJson]
+    moved: list[list[Any]]
+    slots: int
 
 class PlatformImageJson(TypedDict, total=False):
     machine: str
