@@ -1494,7 +1494,6 @@ class SourceResultJson(TypedDict, total=False):
     job: int
     task: int
     result: PayloadJson
-    on_host_only: bool
 
 class StorageViewJson(TypedDict, total=False):
     copies: int
