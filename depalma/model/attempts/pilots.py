@@ -22,7 +22,7 @@ ONLY_CALLS_SKIP_THE_LOG = (
 )
 
 
-class CallCounts(Struct, frozen=True, array_like=True, gc=False):
+class CallCounts(Struct, frozen=True, gc=False):
     """The calls that a pilot, or all pilots of a job, have run."""
 
     succeeded: int = 0
