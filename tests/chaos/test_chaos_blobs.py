@@ -54,7 +54,7 @@ def test_the_master_relays_for_a_client_and_hosts_that_reach_no_host(started: St
 
     assert list(client.map(zlib.crc32, [stored], on_host=third).results()) == [zlib.crc32(data)]
     assert cluster.network.sent_bytes("m1") > 3 * len(data)
-    assert list(client.map(bytes, [stored], durable=False).results()) == [data]
+    assert list(client.map(bytes, [stored]).results()) == [data]
 
 
 def test_a_fetch_outlives_a_host_that_is_killed_while_it_sends(started: Started) -> None:

@@ -17,6 +17,8 @@ from depalma.client.client import Client
 HOSTS = ["h1", "h2", "h3", "h4"]
 SIZE_BYTES = 24_000_000
 LINK_BITS_PER_S, SLOW_BITS_PER_S = 64_000_000, 2_000_000
+#: A value is only on the host that has made it.
+SETTINGS = {"lease_s": 30.0, "max_blob_bytes": 1 << 20, "copies": 1}
 
 
 def spread(network: Network, client: Client, seed: int, fault: Callable[[], None]) -> dict[str, float]:
@@ -26,7 +28,7 @@ def spread(network: Network, client: Client, seed: int, fault: Callable[[], None
     def times_sent(name: str) -> float:
         return (network.sent_bytes(name) - before[name]) / SIZE_BYTES
 
-    value = client.executor(on_host="h1", durable=False).submit(random.Random(seed).randbytes, SIZE_BYTES)
+    value = client.map(random.Random(seed).randbytes, [SIZE_BYTES], on_host="h1")[0]
     client.map(len, [value], on_host="h2")
     wait_until(lambda: times_sent("h1") > 0.02, within_s=60, what="h2 begins to fetch")
     jobs = [client.map(zlib.crc32, [value], on_host=host) for host in ("h3", "h4")]
@@ -41,7 +43,7 @@ def spread(network: Network, client: Client, seed: int, fault: Callable[[], None
 def test_a_chain_goes_around_a_slow_and_a_dead_host(needs: Callable[..., None], unseen: None, tmp_path: Path) -> None:
     needs("tc")
     with Network(["m1", *HOSTS]) as network:
-        cluster = ChaosCluster(network, tmp_path, masters=1, agents=len(HOSTS), settings={"lease_s": 30.0})
+        cluster = ChaosCluster(network, tmp_path, masters=1, agents=len(HOSTS), settings=SETTINGS)
 
         def throttle(host: str, bits_per_s: int) -> None:
             network.throttle(host, bits_per_s, queue_s=0.05)

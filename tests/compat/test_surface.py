@@ -17,6 +17,7 @@ REMOVED = (
     r"http: POST /v1/jobs/\{\w*\}/(exec|tunnel|attach) answer\.path",
     r"http: GET /v1/tasks/\{\w*\}/files answer\.warning",
     r"python: \S*\(keep_state\)",
+    r"python: \S*on_host_only\)?",
 )
 #: What may now be an object where it was `true`, and so is still true to a program. The changelog names these too.
 WIDENED = (r"http: POST /v1/schedules answer\.spec\.script", r"python: depalma\.model\.JobSpec\.script")

@@ -158,7 +158,7 @@ def finish(client: Client, job: JobHandle, features: tuple[str, ...]) -> None:
 def held_future(client: Client, features: tuple[str, ...]) -> Future[bytes]:
     """Returns the future of a call on the other host. That call has the features too, as far as an executor can."""
     options = options_for(tuple(set(features) - {"hosts"})) | {"on_host": "h2"}
-    executor = client.executor(hold=True, durable=False, **options)
+    executor = client.executor(hold=True, **options)
     future = executor.submit(bytes, VALUE_BYTES)
     executor.shutdown(wait=False)
     return future

@@ -205,7 +205,7 @@ def test_a_user_gets_no_result_that_they_may_not_read(fresh_cluster: Callable[..
     with cluster.client() as admin:
         tokens = [admin.post("/v1/users", {"name": name})["token"] for name in ("ann", "bob")]
     with Client(cluster.masters, token=tokens[0]) as ann, Client(cluster.masters, token=tokens[1]) as bob:
-        private = ann.executor(durable=False).submit(bytes, 100_000)
+        private = ann.executor().submit(bytes, 100_000)
         assert ann.submit(len, private).result(WAIT_S) == 100_000
         executor = bob.executor()
         executor.submit(abs, 1).result(WAIT_S)
@@ -344,11 +344,10 @@ def downloads(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     return seen
 
 
-@pytest.mark.parametrize("durable", [True, False])
 def test_a_chained_task_waits_only_for_its_source_and_no_value_comes_here(
-    client: Client, gate: Gate, downloads: list[object], durable: bool
+    client: Client, gate: Gate, downloads: list[object]
 ) -> None:
-    first = client.map(bytes, [gate.submit(abs, 5), 10, 100_000], hold=True, durable=durable)
+    first = client.map(bytes, [gate.submit(abs, 5), 10, 100_000], hold=True)
     second = client.map(len, first)
     first.release()
     assert [future.result(WAIT_S) for future in second[1:]] == [10, 100_000]
@@ -559,3 +558,35 @@ def test_a_chained_map_goes_with_setup_reuse_and_run_here(client: Client) -> Non
         job = client.map(oct, client.map(abs, items), reuse=True)
         assert list(job.results(WAIT_S)) == [oct(item) for item in items]
         assert job.wait(WAIT_S).view().tasks.reused == reused
+
+
+def test_arrays_are_mapped_and_a_task_that_writes_to_one_changes_only_its_own(client: Client) -> None:
+    import numpy
+
+    size = 2 << 20
+
+    def overwrite(array: Any) -> tuple[float, bool]:
+        before = float(array.sum())
+        array[:] = 0
+        for line in Path("/proc/self/maps").read_text().splitlines():
+            begin, end = (int(address, 16) for address in line.split()[0].split("-"))
+            if begin <= array.ctypes.data < end:
+                return before, "/blobs/" in line
+        raise AssertionError("the array is nowhere")
+
+    with client.executor(max_workers=1) as executor:
+        ones = executor.submit(numpy.ones, size)
+        assert list(executor.map(overwrite, [ones] * 2)) == [(size, True)] * 2
+        # What is bound into a function stays in its worker.
+        bound = client.map(lambda _: overwrite(ones), range(2), max_running=1)
+        assert list(bound.results()) == [(size, True), (0, True)]
+        assert next(executor.map(numpy.negative, [ones])).sum() == -size
+    assert ones.result().flags.writeable
+    assert ones.result() is ones.result()
+
+
+def test_a_large_argument_is_downloaded_also_after_its_client_has_closed(cluster: LocalCluster) -> None:
+    with cluster.client() as client, client.executor() as executor:
+        large = executor.submit(bytes, 2 << 20)
+        assert executor.submit(len, large).result(WAIT_S) == 2 << 20
+    assert large.result(WAIT_S) == bytes(2 << 20)

@@ -62,7 +62,7 @@ def test_a_client_stays_with_the_proxy(nginx: Nginx, through: Any, wait_until: A
 def test_large_values_go_through_the_proxy_both_ways(nginx: Nginx, through: Any, wait_until: Any) -> None:
     data = os.urandom(9_000_000)
     with through(nginx.documented) as client:
-        assert list(client.map(bytes.swapcase, [data], durable=False).results()) == [data.swapcase()]
+        assert list(client.map(bytes.swapcase, [data]).results()) == [data.swapcase()]
 
     def batches(method: str) -> int:
         return sum(method in line and "/chunks?" in line for line in nginx.access_log.read_text().splitlines())

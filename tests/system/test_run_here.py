@@ -187,13 +187,13 @@ def test_a_new_process_runs_every_kind_of_call(run: Run, tmp_path: Path) -> None
             def __call__(self, item): fail(self.weight * item)
 
         large = np.ones(300_000)
-        with client.executor(initializer=start, initargs=(1,)) as executor, client.executor(durable=False) as hosted:
+        with client.executor(initializer=start, initargs=(1,)) as executor:
             executor.submit(abs, 0)
             futures = [
                 executor.submit(fail, 1),
                 [client.submit(fail, number) for number in range(30)][-1],
                 client.submit(fail, large, client.put(2 * large)),
-                client.submit(fail, client.submit(int, 3), client.submit(np.ones, 5000), hosted.submit(np.copy, large)),
+                client.submit(fail, client.submit(int, 3), client.submit(np.ones, 5000), client.submit(np.copy, large)),
                 client.submit(lambda: fail(helpers.double(4))),
                 client.submit("builtins:int", "ten"),
                 client.submit(later, 5),

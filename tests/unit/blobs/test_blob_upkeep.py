@@ -14,7 +14,6 @@ import pytest
 from depalma import __version__, items
 from depalma.common.files.chunking import manifest_of
 from depalma.master.blobs import references, upkeep
-from depalma.master.blobs.attached import durable_blobs_of
 from depalma.master.blobs.service import BlobService, BlobStore
 from depalma.master.blobs.upkeep import BlobUpkeep
 from depalma.master.blobs.uploads import Sender
@@ -355,14 +354,6 @@ async def test_a_kept_job_keeps_its_data_too(keeping: Keeping, clock: Clock) -> 
 
     assert keeping.blobs.has(data)
     assert await keeping.upkeep.referenced.scan_all() == {data}
-
-
-async def test_a_result_that_may_be_lost_is_not_durable_whatever_the_first_index_is(keeping: Keeping) -> None:
-    result = manifest_of(b"result").payload
-    succeed(keeping, JobSpec(kind="function", function="m:f", first_index=5, durable=False), result)
-
-    assert new_cluster.blobs_of(keeping.machine.state) == {result.digest}
-    assert durable_blobs_of(keeping.machine.state) == set()
 
 
 async def test_a_blob_outlasts_the_long_upload_of_another_one_of_its_job(keeping: Keeping, clock: Clock) -> None:

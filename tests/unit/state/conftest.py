@@ -8,6 +8,7 @@ from itertools import takewhile
 from typing import Any
 
 import pytest
+from msgspec import msgpack
 
 from depalma import __version__, items
 from depalma.master.scheduler.dispatcher import Assignment, HostOffer, parts, plan
@@ -63,6 +64,7 @@ class Bench:
         self.twin = ClusterStateMachine()
         self.log: list[bytes] = []
         self.now = 1000.0
+        self.release = ""  #: such as "0.7", for commands that are replayed by the rules of that one
         self.seen: set[tuple[str, str]] = set()  #: transitions that happened
         self.fences: dict[AttemptRef, int] = {}
         self.outcomes: dict[AttemptRef, str] = {}
@@ -81,7 +83,7 @@ class Bench:
     def do(self, command: c.AnyLogCommand) -> c.Applied | c.LogCommandRejected:
         """Applies and checks: twins agree, invariants hold, moves are legal, a refusal changes nothing."""
         words, version, event = self._words(), self.state.version, self.state.events.next_index
-        data = c.encode(command)
+        data = msgpack.encode([self.release, command, None]) if self.release else c.encode(command)
         outcome = self.machine.apply(data, version + 1)
         # The twin is still as both were. Digests are expensive, and only needed after a refusal.
         before = digest_of(self.twin.state, version=False) if isinstance(outcome, c.LogCommandRejected) else ""

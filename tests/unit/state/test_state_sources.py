@@ -1,4 +1,4 @@
-"""Tasks wait for the results of other tasks, and results that were only on a host are computed again."""
+"""Tasks wait for the results of other tasks."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import random
 from typing import Any
 
 import pytest
-from depalma.master.state.handlers.lost_results import MOST_LOSSES
 
 from depalma.master.state import commands as c
 from depalma.master.state.jobs import Job
@@ -14,7 +13,7 @@ from depalma.master.state.machine import digest_of
 from depalma.master.state.unmet_needs import UnmetNeed
 from depalma.model import Dependency, JobSpec
 from depalma.model.attempts import faults
-from depalma.model.attempts.faults import MISSING_BLOB, Fault
+from depalma.model.attempts.faults import Fault
 from depalma.model.submission.sources import SAME_SUBMISSION, Source, SourceGroup
 from tests.unit.state.pipeline_makers import CALL, large, step_of_pipelines
 
@@ -75,14 +74,6 @@ def test_a_snapshot_keeps_for_what_a_job_was_cancelled(cluster: Any) -> None:
     assert cluster.twin.state.jobs[second.id].unmet_need == UnmetNeed("job", first.id)
 
 
-def test_a_lost_result_is_known_by_the_fault_of_a_report(cluster: Any) -> None:
-    source = call(cluster, durable=False)
-    reader = call(cluster, source)
-    run(cluster, source)
-    run(cluster, reader, outcome="returned", error="gone", fault=Fault(MISSING_BLOB, large(1).digest), result=None)
-    assert states(source, reader) == ["queued", "blocked"]
-
-
 def test_a_chain_longer_than_the_stack_is_cancelled_in_one_command(cluster: Any) -> None:
     groups = tuple(needing((SAME_SUBMISSION, task - 1), first=task)[0] for task in range(1, 3000))
     job = cluster.submit(3000, **CALL, sources=groups)
@@ -102,7 +93,6 @@ def test_a_chain_longer_than_the_stack_is_cancelled_in_one_command(cluster: Any)
         {"sources": needing((1, 0)) * 2},
         {"sources": needing()},
         {"sources": needing((1, 0)), "gang": 1},
-        {"durable": False, "restartable": False},
     ],
 )
 def test_what_could_never_run_is_refused(cluster: Any, spec: dict[str, Any]) -> None:
@@ -111,51 +101,25 @@ def test_what_could_never_run_is_refused(cluster: Any, spec: dict[str, Any]) -> 
     assert cluster.refused(c.SubmitJob("", JobSpec(**CALL, **spec), cluster.now)).message.startswith(next(iter(spec)))
 
 
-def test_lost_results_are_computed_again_as_far_back_as_needed(cluster: Any) -> None:
-    kept = call(cluster)
-    first = call(cluster, kept, durable=False)
-    second = call(cluster, first, durable=False)
-    last, other = call(cluster, second), call(cluster, second)
-    for job in (kept, first, second):
-        run(cluster, job)
-    assert cluster.ok(c.ForgetJobs((1, 2, 3), cluster.now)) == ()
-    miss(cluster, last, second)
-    miss(cluster, other, second)
-    miss(cluster, second, first)
-    miss(cluster, first, kept)
-    assert states(kept, first, second, last, other) == ["succeeded", "queued", "blocked", "blocked", "blocked"]
-    for job in (first, second, last, other):
-        run(cluster, job)
-    assert cluster.ok(c.ForgetJobs((1, 2, 3), cluster.now)) == (1, 2, 3)
-    assert call(cluster, kept).outcome(0).error == "depends on task 1.0, whose job is no longer kept"
+def test_a_task_that_comes_back_waits_for_a_source_that_runs_again(cluster: Any) -> None:
+    gang = call(cluster, count=2, gang=2, retries=1)
+    reader = call(cluster, gang)
+    part = ("h1", cluster.state.hosts["h1"].incarnation, ((1, 0, 1), (1, 1, 1)))
+    cluster.ok(c.AssignGang(cluster.term, (part,), cluster.now))
+    cluster.finish((1, 0, 1), result=large(1))
+    cluster.finish((1, 1, 1), outcome="failed")
+    run(cluster, reader, outcome="returned", result=None)
+    assert states(gang, reader) == ["queued", "blocked"]
 
 
-def test_all_results_of_a_lost_host_are_computed_again_at_once(cluster: Any) -> None:
-    cluster.host("h2")
-    parts = [call(cluster, durable=False) for _ in range(3)]
-    for job, host in zip(parts, ("h2", "h2", "h1"), strict=True):
-        run(cluster, job, host=host)
-    cluster.lose("h2")
-    miss(cluster, call(cluster, *parts), parts[0])
-    assert states(*parts) == ["queued", "queued", "succeeded"]
-
-
-def test_a_result_that_is_lost_again_and_again_ends_in_an_error(cluster: Any) -> None:
-    source = call(cluster, durable=False)
+def test_a_job_is_forgotten_only_when_no_task_needs_its_result(cluster: Any) -> None:
+    source = call(cluster)
     reader = call(cluster, source)
-    for _ in range(MOST_LOSSES + 1):
-        run(cluster, source)
-        miss(cluster, reader, source)
-    assert "whose result was lost, and the task has used its 10 lost_retries" in reader.outcome(0).error
-    assert cluster.refused(c.RecomputeResult((source.id, 0, MOST_LOSSES + 1), cluster.now)).code == "result_gone"
-
-
-def test_a_late_request_to_compute_a_result_again_changes_nothing(cluster: Any) -> None:
-    job = call(cluster, durable=False)
-    for expected in ("queued", "succeeded"):
-        run(cluster, job)
-        cluster.ok(c.RecomputeResult((job.id, 0, 1), cluster.now))
-        assert job.state() == expected
+    run(cluster, source)
+    assert cluster.ok(c.ForgetJobs((1,), cluster.now)) == ()
+    run(cluster, reader)
+    assert cluster.ok(c.ForgetJobs((1,), cluster.now)) == (1,)
+    assert call(cluster, source).outcome(0).error == "depends on task 1.0, whose job is no longer kept"
 
 
 @pytest.mark.parametrize("seed", range(6))

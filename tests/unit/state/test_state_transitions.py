@@ -13,7 +13,11 @@ from depalma import items
 from depalma.master.state import commands as c
 from depalma.master.state.task_states import TRANSITIONS
 from depalma.model import Dependency, HostFacts, JobSpec, Payload, Report, TaskState
+from depalma.model.attempts import faults
+from depalma.model.attempts.faults import Fault
 from depalma.model.jobs import DataVersion, EachFile
+from depalma.model.submission.sources import Source, SourceGroup
+from tests.unit.state.pipeline_makers import CALL, large
 from tests.unit.state.reuse_makers import comparison
 
 pytestmark = pytest.mark.one_python
@@ -209,6 +213,27 @@ def moves_without_best(make_bench):
     return bench.seen
 
 
+def moves_after_lost_results(make_bench):
+    """In a log of 0.7, job 3 misses the result of job 2, while that is suspended, or after its own source was forgotten."""
+    found = set()
+    for before in (c.SuspendJobs("", (2,), 1.0), c.ForgetJobs((1,), 1.0)):
+        bench = make_bench()
+        bench.release = "0.7"
+        bench.host()
+        bench.submit(**CALL)
+        is_open = isinstance(before, c.SuspendJobs)
+        bench.submit(**CALL, durable=False, open=is_open, sources=(SourceGroup(0, 1, (Source(0, 1, 0),)),))
+        for job in (1, 2):
+            bench.assign((job, 0, 1))
+            bench.finish((job, 0, 1), result=large(job))
+        bench.ok(before)
+        bench.submit(2, **CALL, sources=(SourceGroup(0, 2, (Source(0, 2, 0),)),))
+        bench.assign((3, 0, 1))
+        bench.finish((3, 0, 1), outcome="returned", fault=Fault(faults.MISSING_BLOB, large(2).digest))
+        found |= bench.seen
+    return found
+
+
 def moves_of_a_cancelled_job(make_bench, word: str) -> set[tuple[str, str]]:
     """Returns the moves of a task that has ended so, when its cancelled job is retried with the one it waited for."""
     bench = make_bench()
@@ -231,7 +256,7 @@ def test_moves(word, make_bench):
     """What happens from a state, over all commands and kinds of job, is exactly what the table says."""
     legal = {pair for pair in TRANSITIONS if pair[0] == word}
     in_gangs = {pair for pair in moves_in_a_gang(make_bench) if pair[0] == word}
-    found = moves_from(make_bench, word) | moves_of_dependents(make_bench)
+    found = moves_from(make_bench, word) | moves_of_dependents(make_bench) | moves_after_lost_results(make_bench)
     found |= moves_without_files(make_bench) | moves_without_best(make_bench)
     found |= moves_by_reuse(make_bench) | moves_without_outputs(make_bench)
     if word in ("failed", "timed_out", "lost"):
