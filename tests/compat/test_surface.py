@@ -23,13 +23,15 @@ REMOVED = (
 WIDENED = (r"http: POST /v1/schedules answer\.spec\.script", r"python: depalma\.model\.JobSpec\.script")
 #: Attributes that the manual did not name, and that are now methods.
 REPLACED = (r"python: depalma\.(Async)?Client\.origin\(result\)",)
+#: Parameters that stood behind one that is removed.
+MOVED = (r"python: \S*\.TaskResult\((cause|warnings|exception|has_lacked_result)\): had position",)
 
 
 def test_all_that_the_previous_release_offered_is_there_or_was_removed_on_purpose() -> None:
     (recorded,) = SURFACES.glob("*.json")
     problems = broken(json.loads(recorded.read_text(encoding="utf-8")), surface())
     excused = {pattern: [line for line in problems if re.match(f"{pattern}: is gone", line)] for pattern in REMOVED}
-    excused |= {pattern: [line for line in problems if re.match(pattern, line)] for pattern in REPLACED}
+    excused |= {pattern: [line for line in problems if re.match(pattern, line)] for pattern in (*REPLACED, *MOVED)}
     excused |= {
         pattern: [line for line in problems if re.match(f"{pattern}: may be an object", line)] for pattern in WIDENED
     }

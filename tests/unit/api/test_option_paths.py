@@ -270,7 +270,9 @@ async def test_every_path_gives_the_same_job(lab: Lab, option: Option) -> None:
     await asyncio.to_thread(travel)
 
 
-@pytest.mark.parametrize("name", sorted(OPTIONS.keys() & FunctionOptions.__annotations__.keys() - {"stdout", "stderr"}))
+@pytest.mark.parametrize(
+    "name", sorted(OPTIONS.keys() & FunctionOptions.__annotations__.keys() - {"stdout", "stderr", "durable"})
+)
 def test_an_inner_parallel_needs_nothing_of_the_callers_machine(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -214,7 +214,7 @@ def moves_without_best(make_bench):
 
 
 def moves_after_lost_results(make_bench):
-    """In a log of 0.7, job 3 misses the result of job 2, while that is suspended, or after its own source was forgotten."""
+    """In a log of 0.7, job 3 misses the result of job 2, which is suspended, or whose source was forgotten."""
     found = set()
     for before in (c.SuspendJobs("", (2,), 1.0), c.ForgetJobs((1,), 1.0)):
         bench = make_bench()
