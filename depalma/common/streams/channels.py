@@ -46,6 +46,7 @@ class Channel:
         self._channels = channels
         self._number = number
         self._unread: deque[bytes] = deque()
+        self._take_at_once: Callable[[memoryview], int] | None = None  #: of the reader, while it waits
         self._window_bytes = self._may_receive_bytes = self._may_send_bytes = FIRST_WINDOW_BYTES
         self._uncredited_bytes = 0  #: read here, but not yet granted to the sender again
         self._is_accepted = self._at_eof = self._has_written_eof = False
@@ -76,8 +77,11 @@ class Channel:
         if not self._is_accepted:
             raise ChannelError(self._error or "the connection was refused")
 
-    async def read(self) -> bytes:
+    async def read(self, take_at_once: Callable[[memoryview], int] | None = None) -> bytes:
         """Returns the next bytes; empty at the end.
+
+        Bytes that arrive during the wait are first offered to `take_at_once`, which returns how many it has taken. That
+        saves a turn of the event loop for each message.
 
         Errors: ChannelError, but only after all bytes that have arrived were read.
         """
@@ -87,18 +91,23 @@ class Channel:
             if self._error:
                 raise ChannelError(self._error)
             self._readable.clear()
-            await self._readable.wait()
+            self._take_at_once = take_at_once
+            try:
+                await self._readable.wait()
+            finally:
+                self._take_at_once = None
         data = self._unread.popleft()
-        self._uncredited_bytes += len(data)
-        if self._uncredited_bytes >= self._window_bytes // 2:
-            self._give_credit()
+        self._give_credit(len(data))
         return data
 
-    def _give_credit(self) -> None:
-        """Lets the other end send as many further bytes as were read here (flow control).
+    def _give_credit(self, read_bytes: int) -> None:
+        """Lets the other end send as many further bytes as were read here, once that is half a window (flow control).
 
         The channel's receive window doubles too, as far as the memory budget of the whole stream allows.
         """
+        self._uncredited_bytes += read_bytes
+        if self._uncredited_bytes < self._window_bytes // 2:
+            return
         allowed = min(MAX_WINDOW_BYTES, 2 * self._window_bytes, self._channels.spare_bytes // _BUDGET_SHARES)
         growth = max(0, allowed - self._window_bytes)
         self._channels.spare_bytes -= growth
@@ -114,13 +123,20 @@ class Channel:
             if self._error is not None:
                 raise ChannelError(self._error or "the connection is closed")
             if size := min(len(rest), self._may_send_bytes, CHUNK_BYTES):
-                self._may_send_bytes -= size
-                self.written_bytes += size
-                self._send(_DATA, rest[:size])
+                self.write_at_once(rest[:size])
                 rest = rest[size:]
             else:
                 self._writable.clear()
                 await self._writable.wait()
+
+    def write_at_once(self, data: bytes | memoryview) -> bool:
+        """Sends data if all of it can go now in one message, and returns whether it could."""
+        if self._error is not None or not 0 < len(data) <= min(self._may_send_bytes, CHUNK_BYTES):
+            return False
+        self._may_send_bytes -= len(data)
+        self.written_bytes += len(data)
+        self._send(_DATA, data)
+        return True
 
     def write_eof(self) -> None:
         """Half-closes the channel: this end writes nothing more, but goes on reading."""
@@ -156,6 +172,11 @@ class Channel:
         if kind == _DATA and 0 < len(body) <= self._may_receive_bytes:
             self._may_receive_bytes -= len(body)
             self._channels.on_data()
+            if self._take_at_once is not None and not self._unread:
+                taken_bytes = self._take_at_once(body)
+                self._give_credit(taken_bytes)
+                if not (body := body[taken_bytes:]):
+                    return
             if self._unread and len(self._unread[-1]) < _SMALL_BYTES:
                 self._unread[-1] += body
             else:

@@ -116,7 +116,8 @@ class Stream:
                     self.on_message(message)
                 except ProtocolViolation as error:
                     self.finish(f"a message was refused: {error}")
-            self._has_frames.set()
+            if not was_greeted or end.is_ack_due or end.peer_has_ended:
+                self._has_frames.set()
 
     async def _write(self, websocket: aiohttp.ClientWebSocketResponse, speaks_first: bool) -> None:
         """Sends the stream's frames as they become ready.

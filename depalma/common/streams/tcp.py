@@ -1,4 +1,4 @@
-"""Joins a TCP connection to a channel, on the user's machine and on the host alike."""
+"""Joins a TCP connection, or one end of a socket pair, to a channel, on the user's machine and on the host alike."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ async def join(connection: socket.socket, channel: Channel) -> None:
     """
     is_complete = False
     try:
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if connection.family in (socket.AF_INET, socket.AF_INET6):
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         async with asyncio.TaskGroup() as group:
             outward = group.create_task(_to_channel(connection, channel))
             is_delivered = await _to_socket(channel, connection)
@@ -52,9 +53,8 @@ def reset_on_close(connection: socket.socket) -> None:
 
 async def _to_channel(connection: socket.socket, channel: Channel) -> bool:
     """Copies bytes from the socket to the channel until EOF. Returns False if the channel ended first."""
-    loop = asyncio.get_running_loop()
     try:
-        while data := await loop.sock_recv(connection, CHUNK_BYTES):
+        while data := await _receive(connection, channel):
             await channel.write(data)
     except ChannelError:
         return False
@@ -62,11 +62,44 @@ async def _to_channel(connection: socket.socket, channel: Channel) -> bool:
     return True
 
 
+async def _receive(connection: socket.socket, channel: Channel) -> bytes:
+    """Passes on what the channel takes at once, and returns the first bytes that it does not; empty at EOF.
+
+    `sock_recv` costs each message two turns of the event loop and three needless system calls. Errors: OSError.
+    """
+    loop = asyncio.get_running_loop()
+    if sys.platform == "win32":  # Its event loop cannot watch sockets.
+        return await loop.sock_recv(connection, CHUNK_BYTES)
+    rest: asyncio.Future[bytes] = loop.create_future()
+
+    def read() -> None:
+        try:
+            if not rest.done() and not channel.write_at_once(data := connection.recv(CHUNK_BYTES)):
+                rest.set_result(data)
+        except BlockingIOError:
+            pass
+        except OSError as error:
+            rest.set_exception(error)
+
+    loop.add_reader(connection.fileno(), read)
+    try:
+        return await rest
+    finally:
+        loop.remove_reader(connection.fileno())
+
+
 async def _to_socket(channel: Channel, connection: socket.socket) -> bool:
     """Copies bytes from the channel to the socket until EOF. Returns False if the socket broke first."""
     loop = asyncio.get_running_loop()
+
+    def send(data: memoryview) -> int:
+        try:
+            return connection.send(data)
+        except OSError:  # `sock_sendall` then waits for room, or fails too.
+            return 0
+
     while True:
-        data = await channel.read()
+        data = await channel.read(send)
         try:
             if not data:
                 connection.shutdown(socket.SHUT_WR)

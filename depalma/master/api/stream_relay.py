@@ -19,6 +19,8 @@ _BYTES_PER_S_IF_BUSY = 25e6
 _BUSY_S = 0.02
 #: The event loop cannot sleep for less, and a keystroke should not wait at all.
 _SHORTEST_PAUSE_S = 0.001
+#: Messages that have piled up are passed on without waiting, so other work gets its turn after so many, or a large one.
+_TURN_MESSAGES, _LARGE_BYTES = 16, 4096
 
 
 async def splice(api: Api, user: web.Request, agent: web.Request) -> tuple[web.StreamResponse, web.StreamResponse]:
@@ -46,7 +48,7 @@ async def _relay(api: Api, user: web.WebSocketResponse, agent: web.WebSocketResp
     async def pass_on(source: web.WebSocketResponse, target: web.WebSocketResponse) -> None:
         """Forwards the messages of one direction, throttled while the cluster's state is changing."""
         nonlocal moved_s
-        version, busy_until_s = api.state.version, 0.0
+        version, busy_until_s, count = api.state.version, 0.0, 0
         with contextlib.suppress(ConnectionError):
             while (message := await source.receive()).type is WSMsgType.BINARY:
                 with contextlib.suppress(ConnectionError):  # the target's last messages still have to be passed on
@@ -55,7 +57,9 @@ async def _relay(api: Api, user: web.WebSocketResponse, agent: web.WebSocketResp
                 if version != api.state.version:
                     version, busy_until_s = api.state.version, clock() + _BUSY_S
                 pause_s = len(message.data) / _BYTES_PER_S_IF_BUSY if clock() < busy_until_s else 0.0
-                await asyncio.sleep(pause_s if pause_s >= _SHORTEST_PAUSE_S else 0)
+                count += 1
+                if len(message.data) > _LARGE_BYTES or count % _TURN_MESSAGES == 0:
+                    await asyncio.sleep(pause_s if pause_s >= _SHORTEST_PAUSE_S else 0)
 
     directions = [asyncio.create_task(pass_on(user, agent)), asyncio.create_task(pass_on(agent, user))]
     try:

@@ -62,6 +62,11 @@ class StreamEnd:
         """Whether messages from before this connection are still to come."""
         return self._received < self._announced
 
+    @property
+    def is_ack_due(self) -> bool:
+        """Whether a frame has to be sent although no message waits."""
+        return self._owes_ack or self._received - self._told >= _ACK_AFTER_BYTES
+
     def write(self, message: bytes) -> None:
         """Queues a message, which must not be empty. After the end it is dropped."""
         assert 0 < len(message) <= MAX_FRAME_BYTES - _HEADER.size
@@ -105,7 +110,7 @@ class StreamEnd:
         if self.reason is not None and self._owes_end:
             self._owes_end = False
             return self._frame(END, self._sent, self.reason.encode(errors="replace")[:_REASON_BYTES])
-        if self._owes_ack or self._received - self._told >= _ACK_AFTER_BYTES:
+        if self.is_ack_due:
             return self._frame(ACK, self._sent)
         return None
 
