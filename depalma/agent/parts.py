@@ -272,10 +272,12 @@ class AgentParts:
         self.shared_directories = SharedDirectories(self.host_commands, runner.directories, session.send)
         self.stamper = Stamper(self.host_commands, runner.directories, session.send)
         self.exec_sessions = ExecSessions(runner, self.link, core)
-        self.streams = Streams(core, self.exec_sessions, self._http, self._trust, self._driver.spawn)
         peers = self.blobs.peers
         self.programs = peers.programs = Programs(core, runner, self._deliver, self._driver.spawn, peers.session)
         runner.open_pilot = self.programs.open_pilot
+        self.streams = Streams(
+            core, self.exec_sessions, peers, self.programs.is_admitted, self._http, self._trust, self._driver.spawn
+        )
         self.idle_tasks = IdleTasks(core, self.progress, self.meter, self._deliver)
         self.task_access = TaskAccessServer(sampler, core, self.finder.ordered, self._trust)
         self.versions = VersionStore(core, self.blobs, session.send, runner.emit)

@@ -10,9 +10,11 @@ import asyncio
 import contextlib
 import logging
 import secrets
+import socket
 import ssl
 import tempfile
 import time
+from collections.abc import Callable
 from functools import lru_cache
 from importlib import import_module
 from typing import TYPE_CHECKING, Protocol
@@ -62,6 +64,7 @@ class Peers:
         self._server_context: ssl.SSLContext | None = None
         self._serving = contextlib.AsyncExitStack()
         self._url = URL()
+        self._connections: Callable[[], asyncio.BaseProtocol] = asyncio.Protocol  #: those of the server, once it runs
         self._http: aiohttp.ClientSession | None = None
         # aiohttp reuses a connection only if it is given the same context object.
         self._client_context = lru_cache(maxsize=32)(self._context_trusting)
@@ -80,6 +83,12 @@ class Peers:
                 self._url = URL.build(scheme="https", host=address, port=await self._start_listening(address))
                 log.info("serving blobs at %s", self._url)
         return Peer(host, str(self._url), self._certificate.decode())
+
+    async def accept(self, connection: socket.socket) -> None:
+        """Serves a connection that has come another way than by the port, and closes it in the end."""
+        loop = asyncio.get_running_loop()
+        with contextlib.suppress(OSError):  # The handshake has failed, as the other side can see.
+            await loop.connect_accepted_socket(self._connections, connection, ssl=self._server_context)
 
     async def close(self) -> None:
         """Stops the blob server, and closes the connections to other hosts."""
@@ -102,7 +111,7 @@ class Peers:
             keepalive_timeout=_IDLE_S,
             read_bufsize=BATCH_BYTES // 4,
         )
-        connections = HttpServerConnections(server)
+        connections = self._connections = HttpServerConnections(server)
         listener = await asyncio.get_running_loop().create_server(connections, address, 0, ssl=self._server_context)
 
         async def stop() -> None:

@@ -157,9 +157,10 @@ class _Carrier:
 
         Only its status is known, because aiohttp drops the body.
         """
+        task = self._granted.task
         meanings = {
             401: "the token is not valid any more",
-            403: f"you may not enter task {self._granted.task} any more",
+            403: f"you may not enter task {task} any more" if task else "you may not run jobs any more",
             404: f"the connection to host {self._granted.host} is lost; what ran there is ended with it",
         }
         return meanings.get(status, f"{url} answered {status}: {PROXY_ADVICE}")

@@ -695,6 +695,13 @@ class OpenTunnel(Frame, frozen=True, tag="tunnel_open"):
     guest: str = ""  #: the name of a user who may reach only the ports that the job shares
 
 
+class OpenRelay(Frame, frozen=True, tag="relay_open"):
+    """Connect the channels of a stream to the agent's own port, for a program that is admitted there."""
+
+    users: tuple[str, ...]  #: those in whose names the caller submits, as in `AdmitProgram`
+    program: str
+
+
 class ConnectStream(Frame, frozen=True, tag="stream_connect"):
     """The user of the stream that `job` and `key` name has connected: connect too, with this ticket."""
 
@@ -702,7 +709,7 @@ class ConnectStream(Frame, frozen=True, tag="stream_connect"):
     job: int
     key: str  #: one that no other user can name
     patience_s: int  #: how long to wait for the next connection after this one
-    opens: OpenExec | OpenTerminal | OpenTunnel | None = None  #: what a new stream carries
+    opens: OpenExec | OpenTerminal | OpenTunnel | OpenRelay | None = None  #: what a new stream carries
 
 
 class StreamClosed(Frame, frozen=True, tag="stream_closed"):

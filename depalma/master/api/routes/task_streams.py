@@ -20,7 +20,7 @@ from depalma.master.api.route import Mode, Permission, Route
 from depalma.master.api.routes.jobs import find_job
 from depalma.master.api.stream_relay import splice
 from depalma.master.leader.agent_session import AgentSession
-from depalma.model.protocols.agents import ConnectStream, StreamClosed
+from depalma.model.protocols.agents import ConnectStream, OpenRelay, StreamClosed
 from depalma.model.protocols.streams import COMMAND_PATIENCE_S, MAX_PATIENCE_S
 
 _DIAL_WITHIN_S = 10.0
@@ -48,11 +48,8 @@ async def connect_user(api: Api, request: web.Request) -> web.StreamResponse:
     carries a message, as the route that gave the key describes. Send kind 2, an acknowledgement, every 2 s. Kind 3 ends
     the stream with a reason, and is answered by the same kind.
     """
-    patience_s = query_integer(request, "patience_s", COMMAND_PATIENCE_S, least=1, most=MAX_PATIENCE_S)
-    is_direct = query_flag(request, "direct")
-    await api.services.barrier()  # a leader that was deposed may not know of a revocation
-    await api.state_at_rest()
-    api.access.confirm(api.caller, SERVED.get().token)
+    patience_s, is_direct = _patience_s(request), query_flag(request, "direct")
+    await _confirm_token(api)
     api.access.check_subject(Permission.FORWARD, request)
     job = find_job(api, request.match_info["job"])
     key = request.match_info["visit"]
@@ -63,12 +60,35 @@ async def connect_user(api: Api, request: web.Request) -> web.StreamResponse:
     SERVED.get().streamed_job = job.id
     order = ConnectStream(secrets.token_hex(16), job.id, api.caller.stream_key(job, key), patience_s)
     order = api.services.sessions.exec_sessions.with_request(order, agent.host)
-    try:
-        return await _relay(api, request, agent, order)
-    finally:
-        is_revoked = _is_revoked(api)
-        if is_revoked or (is_direct and api.leads and not api.stopping):
-            agent.send(StreamClosed(order.ticket, order.job, order.key, is_revoked))
+    return await _relay(api, request, agent, order, tells_close=is_direct)
+
+
+async def connect_program(api: Api, request: web.Request) -> web.StreamResponse:
+    """Relays a stream between a program and the port of a host, as `GET /v1/streams/{job}/{visit}` does for a task.
+
+    The program chooses `visit` at random. The host answers only while `POST /v1/pilots` keeps the caller's program
+    admitted there, and has one such stream for it. After a connection that was closed, it waits only for 8 s.
+    """
+    patience_s = _patience_s(request)
+    await _confirm_token(api)
+    require_upgrade(request)
+    agent = _agent(api, request.query.get("host", ""))
+    caller = api.caller
+    opens = OpenRelay((caller.name, *caller.submits_for) if caller.proven else ("",), request.match_info["program"])
+    key = repr((opens.users, opens.program, request.match_info["visit"]))
+    # Also behind a proxy a closed connection counts as the program's end: one that lives can compute its values again.
+    order = ConnectStream(secrets.token_hex(16), 0, key, patience_s, opens)
+    return await _relay(api, request, agent, order, tells_close=True)
+
+
+def _patience_s(request: web.Request) -> int:
+    return query_integer(request, "patience_s", COMMAND_PATIENCE_S, least=1, most=MAX_PATIENCE_S)
+
+
+async def _confirm_token(api: Api) -> None:
+    await api.services.barrier()  # a leader that was deposed may not know of a revocation
+    await api.state_at_rest()
+    api.access.confirm(api.caller, SERVED.get().token)
 
 
 def require_upgrade(request: web.Request) -> None:
@@ -107,10 +127,13 @@ def _is_revoked(api: Api) -> bool:
     return False
 
 
-async def _relay(api: Api, request: web.Request, agent: AgentSession, order: ConnectStream) -> web.StreamResponse:
+async def _relay(
+    api: Api, request: web.Request, agent: AgentSession, order: ConnectStream, *, tells_close: bool
+) -> web.StreamResponse:
     """Orders the agent to connect to this master, waits for that connection, and splices it with the user's.
 
-    The agent's request is matched to the user's by a ticket, a random key in the order.
+    The agent's request is matched to the user's by a ticket, a random key in the order. Afterwards the agent is told if
+    the token has ended, and with `tells_close` also that the user's connection has.
     """
     loop, tickets = asyncio.get_running_loop(), request.app[TICKETS]
     ticket = tickets[order.ticket] = Ticket(agent.host, loop.create_future(), loop.create_future())
@@ -130,6 +153,9 @@ async def _relay(api: Api, request: web.Request, agent: AgentSession, order: Con
         # The agent's handler, `connect_agent`, is waiting for this response.
         if not ticket.response.done():
             ticket.response.set_result(to_agent)
+        is_revoked = _is_revoked(api)
+        if is_revoked or (tells_close and api.leads and not api.stopping):
+            agent.send(StreamClosed(order.ticket, order.job, order.key, is_revoked))
 
 
 async def connect_agent(api: Api, request: web.Request) -> web.StreamResponse:
@@ -161,6 +187,9 @@ def _ticket(api: Api, request: web.Request) -> Ticket:
 ROUTES = (
     Route("GET", "/v1/streams/{job}/{visit}", Permission.FORWARD, connect_user, Mode.LEADER,
           "Connect to a stream into a task, or resume it (WebSocket)",
+          query=frozenset({"host", "patience_s", "direct"}), other_statuses=(101,)),
+    Route("GET", "/v1/pilots/{program}/streams/{visit}", Permission.SUBMIT, connect_program, Mode.LEADER,
+          "Connect a program to a host through the leader, or resume that (WebSocket)",
           query=frozenset({"host", "patience_s", "direct"}), other_statuses=(101,)),
     Route("GET", "/v1/agent/streams/{ticket}", Permission.AGENT, connect_agent, Mode.LEADER,
           "Connect the agent's end of a stream (WebSocket)", other_statuses=(101,)),

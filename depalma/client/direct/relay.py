@@ -1,0 +1,126 @@
+"""Connects a program to a host that it cannot reach itself, through the leader.
+
+Each host gets one resumable stream, and each connection is a channel in it, so a change of the leader only delays the
+bytes. TLS and tickets are the caller's business, as on a direct connection. The leader reads none of it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+import socket
+import threading
+from collections.abc import Coroutine
+from concurrent.futures import CancelledError
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote
+
+from depalma.model.api.views import ExecGranted
+from depalma.model.protocols.streams import MAX_PATIENCE_S
+
+if TYPE_CHECKING:
+    from depalma.client.http.connections import ConnectionPool
+    from depalma.common.streams.channels import Channels
+    from depalma.common.streams.stream import Stream
+
+_CLOSED = "the client is closed"
+
+
+class Relay:
+    """A program's way to its hosts through the leader. Its thread starts, and imports aiohttp, at the first use."""
+
+    def __init__(self, connections: ConnectionPool, program: str) -> None:
+        self._connections = connections
+        self._program = program
+        self._lock = threading.Lock()
+        self._is_closed = False
+        self._thread: threading.Thread | None = None
+        self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
+        # The rest belongs to the thread.
+        self._closing = asyncio.Event()
+        self._tunnels: dict[str, Channels] = {}  #: by host
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def connect(self, host: str, timeout_s: float) -> socket.socket:
+        """Returns a blocking socket that is connected to the port of the host's agent. Any thread may call it.
+
+        The socket ends when the host is lost, the program's admission there runs out, or the token is revoked.
+        Errors: OSError.
+        """
+        with self._lock:
+            if self._is_closed:
+                raise ConnectionError(_CLOSED)
+            loop = self._runner.get_loop()
+            if self._thread is None:
+                self._thread = threading.Thread(target=self._run, name="depalma-relay", daemon=True)
+                self._thread.start()
+            opening = asyncio.run_coroutine_threadsafe(self._open(host, timeout_s), loop)
+        try:
+            return opening.result()
+        except CancelledError:
+            raise ConnectionError(_CLOSED) from None
+        except TimeoutError:
+            raise TimeoutError(f"host {host} was not reached through the leader within {timeout_s:g} s") from None
+
+    def close(self) -> None:
+        """Ends all connections, at the hosts too, and then the thread."""
+        with self._lock:
+            if self._thread is not None and not self._is_closed:
+                self._runner.get_loop().call_soon_threadsafe(self._closing.set)
+            self._is_closed = True
+        if self._thread is not None:
+            self._thread.join()
+
+    def _run(self) -> None:
+        with self._runner:
+            self._runner.run(self._serve())
+
+    async def _serve(self) -> None:
+        """Waits for `close`. Unlike the runner, it then spares the tasks that tell the hosts of the end."""
+        await self._closing.wait()
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    async def _open(self, host: str, timeout_s: float) -> socket.socket:
+        """Opens a channel to the host, in a new stream if need be, and returns a socket that is joined to it."""
+        from depalma.common.streams import tcp
+        from depalma.common.streams.channels import Channels
+        from depalma.common.streams.stream import Stream
+
+        if host not in self._tunnels or self._tunnels[host].retired.is_set():
+            stream = Stream()
+            self._tunnels[host] = Channels(stream)
+            self._spawn(self._hold(host, stream, self._tunnels[host]))
+        async with asyncio.timeout(timeout_s):
+            channel = await self._tunnels[host].open("")
+        try:
+            near, far = socket.socketpair()
+        except OSError:
+            channel.close()
+            raise
+        far.setblocking(False)
+        # A task that is cancelled before its start runs no `finally`.
+        self._spawn(tcp.join(far, channel)).add_done_callback(lambda _: far.close())
+        return near
+
+    async def _hold(self, host: str, stream: Stream, channels: Channels) -> None:
+        """Keeps a stream connected to whichever master leads, and breaks its channels when it is over."""
+        from depalma.client.sessions.resuming import ExecNotStarted, connected
+
+        key = secrets.token_hex(16)
+        path = f"/v1/pilots/{quote(self._program, safe='')}/streams/{key}?host={quote(host)}"
+        try:
+            with contextlib.suppress(ExecNotStarted):  # The channels get the reason.
+                async with connected(self._connections, ExecGranted(key, "", 0, host, path), stream, MAX_PATIENCE_S):
+                    await stream.over.wait()
+                    channels.ended()
+        finally:
+            channels.ended()
