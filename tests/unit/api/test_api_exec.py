@@ -14,7 +14,7 @@ from depalma.master.api.app import API
 from depalma.master.leader import exec_sessions
 from depalma.master.leader.exec_sessions import PER_HOST, PER_LEADER
 from depalma.model.protocols import agents as protocol
-from depalma.model.protocols.agents import ConnectStream, Hello, OpenExec, StreamClosed
+from depalma.model.protocols.agents import ConnectStream, Hello, OpenExec, OpenRelay, StreamClosed
 from depalma.model.protocols.http_headers import PRODUCT
 from depalma.model.protocols.streams import MAX_FRAME_BYTES
 
@@ -197,6 +197,17 @@ async def test_the_host_learns_that_the_user_has_disconnected(bench: Bench, host
     assert await is_cut(agent)
     (closed,) = await wait_until(lambda: host.closed)
     assert (closed.ticket, closed.is_revoked) == (host.orders[0].ticket, False)
+
+
+async def test_a_program_opens_its_stream_without_the_log(bench: Bench, host: Host, wait_until: Wait) -> None:
+    version = bench.master.state.version
+    async with bench.http.ws_connect(f"{bench.url}/v1/pilots/p/streams/k?host=h1&direct=0") as user:
+        (agent,) = await wait_until(lambda: host.streams)
+        await agent.send_bytes(b"hello")
+        assert (await user.receive()).data == b"hello"
+    (closed,) = await wait_until(lambda: host.closed)
+    assert (host.orders[0].opens, closed.ticket) == (OpenRelay(("",), "p"), host.orders[0].ticket)
+    assert bench.master.state.version == version
 
 
 async def test_the_streams_of_a_disconnected_host_are_cut(bench: Bench, host: Host) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+import socket
 import struct
 from collections.abc import AsyncIterator
 
@@ -13,6 +14,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
+from depalma.common.streams import tcp
 from depalma.common.streams.channels import FIRST_WINDOW_BYTES, MAX_CHANNELS, Channel, ChannelError, Channels
 from depalma.common.streams.stream import Stream, dial
 from depalma.model.protocols.exec_sessions import ProtocolViolation
@@ -86,6 +88,36 @@ async def test_hundreds_of_channels_lose_nothing_under_cuts(ends: Ends) -> None:
     await asyncio.wait_for(asyncio.gather(*map(there_and_back, range(200))), 60)
     assert len(ends.connections) > 1
     assert (ends.channels.by_number, ends.channels.spare_bytes) == ({}, spare_bytes)
+
+
+async def test_joined_sockets_keep_the_order_of_bytes_that_pass_at_once_or_wait(ends: Ends) -> None:
+    chance, loop = random.Random(2), asyncio.get_running_loop()
+    pieces = [chance.randbytes(chance.choice([1, 100, 5000, 400_000])) for _ in range(60)]
+    (sender, near), (receiver, far) = socket.socketpair(), socket.socketpair()
+    for each in (sender, near, receiver, far):
+        each.setblocking(False)
+    far.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 20_000)  # It often takes only a part of a message.
+
+    async def write() -> None:
+        for piece in pieces:
+            await loop.sock_sendall(sender, piece)
+            await asyncio.sleep(0)
+        sender.shutdown(socket.SHUT_WR)
+
+    async def read() -> bytes:
+        whole = bytearray()
+        while data := await loop.sock_recv(receiver, 30_000):
+            whole += data
+            if chance.random() < 0.01:
+                ends.connections[-1].abort()
+        receiver.shutdown(socket.SHUT_WR)
+        return bytes(whole)
+
+    with sender, receiver:
+        joins = map(tcp.join, (near, far), await ends.open("web"))
+        whole, *_ = await asyncio.wait_for(asyncio.gather(read(), write(), *joins), 60)
+    assert whole == b"".join(pieces)
+    assert ends.channels.by_number == {}
 
 
 async def test_a_channel_that_is_not_read_holds_up_only_its_own_writer(ends: Ends) -> None:
