@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import NoReturn
 
 from depalma.agent.monitor import (
     attempt_packages,
@@ -27,6 +27,7 @@ from depalma.agent.monitor import (
     output_limit,
     output_order,
     output_pipes,
+    posix_spawn,
     process_tree,
     scratch_links,
     seal,
@@ -35,7 +36,7 @@ from depalma.agent.monitor import (
     unsent_stdin,
 )
 from depalma.agent.monitor.cgroups import GROUPS, ControlGroups, TaskGroup
-from depalma.agent.monitor.fork_exec import RESET, ChildMessages, Program, append_to, closed, leave_spare, told
+from depalma.agent.monitor.fork_exec import ChildMessages, Program, append_to, closed, leave_spare, told
 from depalma.agent.monitor.image_changes import ImageChanges
 from depalma.agent.monitor.image_roots import LAUNCH, ROOT_SUFFIX
 from depalma.agent.monitor.kept_files import KeptFiles
@@ -522,7 +523,8 @@ class Spawner:
             process.seal = seal.Seal.decode(text)
             if process.exec_task is None:  # What a user runs inside a task shares these with it.
                 seal.empty_places(process.seal.scratch, self.slots.trash)
-            self._fork(process, request, opened, pipes=pipes)  # `posix_spawn` could not apply it.
+        if process.seal is not None or not posix_spawn.IS_USABLE:  # `posix_spawn` could not apply a seal.
+            self._fork(process, request, opened, pipes=pipes)
             return
         try:
             if submit_directory.SUBMIT_DIR_ID in request.environment:
@@ -532,7 +534,7 @@ class Spawner:
                 self.output.insert_pipes(program.descriptors, process.pipes)
             process.started_at = time.time()
             process.pid = self._posix_spawn(program, request.terminal)
-        except (MayHang, NotImplementedError):  # the `posix_spawn` of conda's Python cannot make a session
+        except MayHang:
             self.output.finish(process.pipes)
             self._fork(process, request, opened, pipes=pipes)
 
@@ -636,19 +638,11 @@ class Spawner:
         return [out[1:] if out[:1] == ">" else spools[0], err[1:] if err[:1] == ">" else spools[1]]
 
     def _posix_spawn(self, program: Program, terminal: str) -> int:
-        actions: list[Any] = [(os.POSIX_SPAWN_DUP2, fd, number) for number, fd in enumerate(program.descriptors)]
-        if terminal:
-            # The leader of a new session opens it, so that it becomes the controlling terminal.
-            actions = [(os.POSIX_SPAWN_OPEN, 0, terminal, os.O_RDWR, 0)]
-            actions += [(os.POSIX_SPAWN_DUP2, 0, 1), (os.POSIX_SPAWN_DUP2, 0, 2)]
-        path, argv, environment, _ = program
         try:
-            return os.posix_spawn(
-                path, argv, environment, file_actions=actions, setsid=True, setsigmask=[], setsigdef=RESET
-            )
+            return posix_spawn.start(program, terminal)
         except OSError as error:
             self.resolver.forget()
-            raise fork_exec.not_started(argv[0], error) from error
+            raise fork_exec.not_started(program.argv[0], error) from error
 
 
 def fork_helper(work: Callable[[ChildMessages, list[int]], NoReturn], descriptors: list[int]) -> SpawnedProcess:
