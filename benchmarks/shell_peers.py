@@ -3,7 +3,8 @@
 
     benchmarks/shell_peers.py 0.3
 
-Makes `.venv-peers` with HyperQueue; GNU parallel takes part if it is installed. Prints the medians as a JSON line.
+Makes `.venv-peers` with HyperQueue; GNU parallel takes part if it is installed. `xargs` shows what the processes alone
+take. Prints the medians as a JSON line.
 """
 
 from __future__ import annotations
@@ -68,6 +69,7 @@ def main() -> None:
         if options.release:
             unpack(options.release, directory)
             systems[options.release] = depalma(directory, directory, ends)
+        systems["xargs"] = partial(run, ["xargs", "-P2", "-n1", "-a", directory / "arguments", "true"])
         if shutil.which("parallel"):
             systems["GNU parallel"] = partial(run, ["parallel", "-j2", "true", "::::", directory / "arguments"])
         systems["HyperQueue"] = hyperqueue(options.tasks, ends)

@@ -2,8 +2,8 @@
 
 The working directory, an output file, the search for the program and the program itself may be on a file system that
 does not answer. Then the child hangs, which is the process of the task already: it has a time limit, can be cancelled,
-and is killed when the lease expires. All others are started by `posix_spawn`, which costs half as much, but which the
-monitor waits for.
+and is killed when the lease expires. All others are started by `posix_spawn`, which costs a quarter as much, but which
+the monitor waits for.
 
 If the monitor dies the kernel kills the child (PR_SET_PDEATHSIG), so that no task is left that nobody knows of.
 Standard library only.

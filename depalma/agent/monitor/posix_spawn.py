@@ -1,7 +1,7 @@
 """Starts a program in a session of its own by the C library's `posix_spawn`. Standard library only.
 
 `os.posix_spawn` cannot make a session in a Python that was built for old systems, as those of conda are. A fork of the
-monitor can, but costs a short command three times as much: both sides copy each page that they write to.
+monitor can, but costs a short command four times as much: both sides copy each page that they write to.
 """
 
 from __future__ import annotations

@@ -46,7 +46,7 @@ from depalma.agent.monitor.sandbox_links import SandboxLink
 from depalma.agent.monitor.spawner import HELPER, NO_TASKS, SANDBOX, SlotDirectories, SpawnedProcess, Spawner
 from depalma.agent.monitor.spool_labels import SpoolLabels
 from depalma.agent.monitor.task_limits import LOOK_S, LimitExceeded, inside, rlimits_of, shim
-from depalma.agent.monitor.task_priorities import TaskPriorities
+from depalma.agent.monitor.task_priorities import TaskPriorities, is_crowded
 from depalma.agent.monitor.unkillable import UnkillableProcesses
 
 _LOOK_S = 0.2
@@ -84,7 +84,7 @@ class Monitor:
         self.groups = groups
         self.slot_directories = SlotDirectories(root, output_limit_bytes)
         self.spool_labels = SpoolLabels(self.slot_directories.spool)
-        self.spawner = Spawner(self.slot_directories, groups)
+        self.spawner = Spawner(self.slot_directories, groups, lambda: self.priorities.are_lowered and is_crowded())
         self.suspender = ProcessSuspender()
         self.unkillable = UnkillableProcesses()
         self.output = self.spawner.output

@@ -445,7 +445,8 @@ class Spawner:
     """Starts processes with `posix_spawn`, which is fast and runs none of our code in the child. What may hang before
     it has become its program is started by a fork of the monitor instead (`fork_exec.py`)."""
 
-    def __init__(self, slots: SlotDirectories, groups: ControlGroups) -> None:
+    def __init__(self, slots: SlotDirectories, groups: ControlGroups, is_crowded: Callable[[], bool]) -> None:
+        self._is_crowded = is_crowded
         self.slots = slots
         self.groups = groups
         self.resolver = ProgramResolver()
@@ -515,7 +516,7 @@ class Spawner:
         return whole
 
     def _begin(self, process: SpawnedProcess, request: ProgramRequest, opened: list[int], *, pipes: bool) -> None:
-        """Starts a process by `posix_spawn`, or by a fork if that might hang.
+        """Starts a process by `posix_spawn`, or by a fork if that might hang or take long.
 
         With `pipes`, the process writes to pipes and not to its output files themselves (`output_pipes.py`).
         """
@@ -523,7 +524,8 @@ class Spawner:
             process.seal = seal.Seal.decode(text)
             if process.exec_task is None:  # What a user runs inside a task shares these with it.
                 seal.empty_places(process.seal.scratch, self.slots.trash)
-        if process.seal is not None or not posix_spawn.IS_USABLE:  # `posix_spawn` could not apply a seal.
+        # `posix_spawn` cannot apply a seal. And it waits until the child has had a processor, which a lease cannot.
+        if process.seal is not None or self._is_crowded() or not posix_spawn.IS_USABLE:
             self._fork(process, request, opened, pipes=pipes)
             return
         try:
