@@ -5,7 +5,7 @@
     benchmarks/data_sets.py --gigabytes 10 --files 200000
 
 The cluster has one master and one host, with `copies: 1`, because all share one disk. That disk (TMPDIR) needs room for
-five times the data. What travels is counted on the loopback interface, in both directions and with all overhead, so
+six times the data. What travels is counted on the loopback interface, in both directions and with all overhead, so
 nothing else should use it meanwhile.
 
 Run it with the Python of the `.venv` that bin/quickstart makes.
@@ -33,6 +33,8 @@ from depalma import LocalCluster
 
 MB = 1_000_000
 LARGE_FILES = 4
+#: A file that is younger when it is added is read again the next time.
+SETTLE_S = 2.0
 
 
 class Cost(NamedTuple):
@@ -67,6 +69,16 @@ def write_small_files(directory: Path, count: int, file_bytes: int, *, changing:
         path.write_bytes(random.randbytes(file_bytes))
 
 
+def copy_and_sync(source: Path, target: Path) -> None:
+    """Writes the bytes of all files into one, which is the least that a machine does to keep a new version."""
+    with target.open("wb") as copy:
+        for path in filter(Path.is_file, source.rglob("*")):
+            with path.open("rb") as file:
+                shutil.copyfileobj(file, copy)
+        copy.flush()
+        os.fsync(copy.fileno())
+
+
 def peak_bytes(pid: int) -> int:
     """Returns the most memory that a running process has had."""
     (kibibytes,) = re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())
@@ -98,16 +110,21 @@ def measure(label: str, size_bytes: int, write: Callable[..., None]) -> None:
             list(client.command(["test", "-d", "measured"], data=["measured"]).results())
 
         write(source, changing=False)
+        time.sleep(SETTLE_S)
         added, first_task, next_task = cost_of(add), cost_of(run_task), cost_of(run_task)
+        unchanged = cost_of(add)
         write(source, changing=True)
         added_again, fetched_again = cost_of(add), cost_of(run_task)
         peaks += [peak_bytes(process.pid) for process in cluster.processes if process.pid]
+        copied = cost_of(partial(copy_and_sync, source, Path(name, "copy")))
     # Large files may go straight to the host. Others make two hops, to the master and from there to the host.
     percent = 100 * (added_again.moved_bytes + fetched_again.moved_bytes) / size_bytes
     print_row(f"{label}: add it", "s", added.seconds)
     print_row(f"{label}: the first task on a host", "s", first_task.seconds)
     print_row(f"{label}: a task on a host that has it", "s", next_task.seconds)
-    print_row(f"{label}: add it after a change of 1 %", "s", added_again.seconds)
+    print_row(f"{label}: add it unchanged", "s", unchanged.seconds)
+    others = {"copying and syncing it": copied.seconds}
+    print_row(f"{label}: add it after a change of 1 %", "s", added_again.seconds, others)
     print_row(f"{label}: what travels after that change, until the host has it", "%", percent)
     print_row(f"{label}: peak memory of the largest process", "MB", max(peaks) / MB)
 

@@ -10,6 +10,7 @@ import os
 import random
 import shutil
 import tempfile
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -18,10 +19,12 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from chaos.waiting import wait_until
 from depalma.common.files import tree_packing
-from depalma.common.files.tree_packing import BaseIsGone, TreePacker, scan
+from depalma.common.files.tree_packing import BaseIsGone, Purpose, TreePacker, scan
 from depalma.common.files.tree_unpacking import UnpackedTree
 from depalma.common.files.trees import LARGE_BYTES, MAX_LAYERS, Contents, Entry, Kind, Tree, fingerprint_of
+from depalma.common.files.unseen_writes import LOCAL_DISKS, devices_of
 from depalma.errors import ArchiveError
 from depalma.model.data.manifests import Manifest, chunk_hash
 from tests.support import random_directories
@@ -127,12 +130,15 @@ def test_scattered_changes_of_one_percent_send_less_than_three(tmp_path: Path, s
     assert chunks.sent_bytes < 0.03 * 1000 * size_bytes
 
 
-def test_unchanged_files_of_a_project_are_not_read_again(on_disk: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("purpose", ["data set", "snapshot"])
+def test_unchanged_files_are_not_read_again(on_disk: Path, monkeypatch: pytest.MonkeyPatch, purpose: Purpose) -> None:
+    if purpose == "data set" and on_disk.stat().st_dev not in (devices_of(LOCAL_DISKS) or ()):
+        pytest.skip("this kernel has /var/tmp on neither ext4 nor XFS")
     monkeypatch.setattr(tree_packing, "_SETTLED_NS", 0)
     source = write_files(on_disk / "source", {"small": b"1", "deep/large": bytes(10_000)})
-    digest, files = snapshot_of(source).digest, list(scan(source))
+    digest, files = packer_of(source, purpose=purpose).lay_out().digest, list(scan(source))
     shutil.rmtree(source)
-    packer = TreePacker(source, "snapshot")
+    packer = TreePacker(source, purpose)
 
     for found in reversed(files):
         packer.add(found)
@@ -157,6 +163,56 @@ def test_the_cache_does_not_hide_a_write_through_a_memory_map(
         mapped[:] = b"3"
 
     assert snapshot_of(source).digest != first.digest
+
+
+@pytest.mark.parametrize("doubt", ["just written", "open for writing", "another file system", "a cache of 0.7"])
+def test_a_file_of_a_data_set_is_read_again_in_any_doubt(
+    on_disk: Path, monkeypatch: pytest.MonkeyPatch, doubt: str
+) -> None:
+    def stamp_of_0_7(_: TreePacker, status: os.stat_result) -> int:
+        return hash((status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino, status.st_mode, False))
+
+    monkeypatch.setattr(tree_packing, "_SETTLED_NS", 3600 * 10**9 if doubt == "just written" else 0)
+    monkeypatch.setattr(tree_packing, "_WRITE_BACK_NS", 0)  # No age of a file makes up for a writer.
+    source = write_files(on_disk / "source", {"a": b"1"})
+    with open(source / "a", "rb+" if doubt == "open for writing" else "rb"), monkeypatch.context() as at_first:
+        if doubt == "another file system":
+            at_first.setattr(tree_packing, "LOCAL_DISKS", ())
+        elif doubt == "a cache of 0.7":
+            at_first.setattr(TreePacker, "_stamp", stamp_of_0_7)
+        packer_of(source).lay_out()
+    (found,) = scan(source)
+    (source / "a").unlink()
+
+    with pytest.raises(ArchiveError, match="was removed"):
+        TreePacker(source).add(found)
+
+
+@pytest.mark.parametrize("way", ["write", "map", "rename"])
+def test_an_edit_of_a_data_set_is_seen_although_size_and_time_stay(
+    on_disk: Path, monkeypatch: pytest.MonkeyPatch, way: str
+) -> None:
+    source = write_files(on_disk / "source", {"a": b"1", "b": b"2"})
+    for name in "ab":
+        os.utime(source / name, ns=(0, 0))
+    # Two seconds would only make the test slow. The kernel's clock has steps of 10 ms at most.
+    monkeypatch.setattr(tree_packing, "_SETTLED_NS", 20_000_000)
+    settled_ns = time.time_ns() + tree_packing._SETTLED_NS
+    wait_until(lambda: time.time_ns() > settled_ns, within_s=5, what="the files have settled")
+    chunks = Chunks()
+    first = chunks.add(source)
+
+    if way == "write":
+        (source / "a").write_bytes(b"2")
+    elif way == "map":
+        with open(source / "a", "rb+") as file, mmap.mmap(file.fileno(), 0) as mapped:
+            mapped[0] += 1
+    else:
+        (source / "b").rename(source / "a")
+    os.utime(source / "a", ns=(0, 0))
+
+    entries = {member.entry.name: member.entry for member in chunks.tree(chunks.add(source, first)).members()}
+    assert entries["a"].fingerprint == fingerprint_of([chunk_hash(b"2")])
 
 
 @pytest.mark.parametrize("purpose", ["data set", "own files", "snapshot"])

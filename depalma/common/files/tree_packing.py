@@ -7,9 +7,8 @@ small ones are packed, and a new version keeps the old packs and adds a layer wi
 
 Files are hashed first, and those parts that the cluster lacks are read again when they are sent. A file may change in
 between, so what is read again is checked against its hash. A cache in `~/.cache/depalma/trees` remembers the hashes of
-packs and the entries of the last version. A data set is always read, since a write need not show in any time of its
-file. For projects, packages and the own files of tasks, which are looked at for each submission, the cache also spares
-the files whose times are unchanged, unless these times may yet miss a write.
+packs and the entries of the last version. It spares the files whose times are unchanged, unless these times may yet
+miss a write (`_may_change_unseen`).
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ from depalma.common.files.trees import (
     Tree,
     fingerprint_of,
 )
-from depalma.common.files.unseen_writes import devices_in_memory, may_have_writer
+from depalma.common.files.unseen_writes import IN_MEMORY, LOCAL_DISKS, devices_of, may_have_writer
 from depalma.common.files.walker import Found
 from depalma.errors import ArchiveError
 from depalma.model.data.manifests import Bytes, Chunk, Manifest, chunk_hash
@@ -132,9 +131,8 @@ class TreePacker:
         self._settled_before_ns = time.time_ns() - _SETTLED_NS  #: hashes of files changed later are not reused
         self._cache_file = _cache_directory() / chunk_hash(os.fsencode(f"{purpose} {self._root}")).hex()[:32]
         self._cache = _load(self._cache_file)
-        self._goes_by_times = purpose in ("snapshot", "packages", "own files")
         #: The entries of the last run, from the cache, and those that `add` has added in this one; both by name.
-        self._known = {hashed.entry.name: hashed for hashed in self._cache.files if self._goes_by_times}
+        self._known = {hashed.entry.name: hashed for hashed in self._cache.files}
         self._hashed: dict[str, _Hashed] = {}
         self._by_inode: dict[tuple[int, ...], _Hashed] = {}  #: the first name of each file that has several
         self._elsewhere: dict[str, str] = {}  #: the paths of files that are not below the root under their names
@@ -188,22 +186,25 @@ class TreePacker:
             return _Hashed(replace(first.entry, name=name, same_file=first.entry.name), chunks=first.chunks)
         hashed = self._known.pop(name, None)
         if hashed is None or hashed.stamp != self._stamp(found.status):
-            may_change_unseen = self._goes_by_times and self._may_change_unseen(found)
+            may_be_cached = self._purpose != "files of a job" and not self._may_change_unseen(found)
             try:
                 hashed = walker.read_file(found.path, partial(self._hash, name, progress), compact=self._compact)
             except walker.Unreadable as error:
                 raise ArchiveError(f"{found.name!r} {error}") from error
-            if may_change_unseen:
+            if not may_be_cached:
                 hashed = replace(hashed, stamp=0)
         if inode:
             self._by_inode[inode] = hashed
         return hashed
 
     def _may_change_unseen(self, found: Found) -> bool:
-        """Returns whether a write through a memory map could leave a file's times as they are now.
+        """Returns whether a write, as through a memory map, could leave a file's times as they are now.
 
-        Packages are written once, by the tool that downloads them, so for them it is enough that this has ended.
+        Data sets are often written by other machines, or mapped for hours, so for them only the kernel's word counts
+        (ADR 0102). Packages are written once, by the tool that downloads them, so it is enough that this has ended.
         """
+        if self._purpose == "data set":
+            return found.status.st_dev not in self._local_disks or may_have_writer(found.path)
         if self._purpose != "packages" and (self._in_memory is None or found.status.st_dev in self._in_memory):
             return True
         is_recent = found.status.st_ctime_ns > self._settled_before_ns - _WRITE_BACK_NS
@@ -211,12 +212,16 @@ class TreePacker:
 
     @cached_property
     def _in_memory(self) -> frozenset[int] | None:
-        return devices_in_memory()
+        return devices_of(IN_MEMORY)
+
+    @cached_property
+    def _local_disks(self) -> frozenset[int]:
+        return devices_of(LOCAL_DISKS) or frozenset()
 
     def _stamp(self, status: os.stat_result) -> int:
         """Returns the value by which the cache notices that a file has changed since it was hashed."""
         times = status.st_mtime_ns, status.st_ctime_ns
-        return hash((status.st_size, *times, status.st_ino, status.st_mode, self._compact))
+        return hash((status.st_size, *times, status.st_dev, status.st_ino, status.st_mode, self._compact))
 
     def _hash(self, name: str, progress: Callable[[int], object], status: os.stat_result, data: FileData) -> _Hashed:
         """Cuts a file into chunks, and returns its entry with their hashes.

@@ -1,4 +1,4 @@
-"""Tells whether a file may be written through a memory map, which its times need not show."""
+"""Tells whether a file may be written in a way that its times need not show, as through a memory map."""
 
 from __future__ import annotations
 
@@ -6,18 +6,20 @@ import os
 import signal
 from pathlib import Path
 
+#: Linux stamps a mapped file when a page of it becomes dirty, which pages that no disk backs never do.
+IN_MEMORY = (b"tmpfs", b"ramfs")
+#: Only this kernel writes to these, and it keeps a time of change that no program can set. NFS may show old times for
+#: a minute, FAT has no such time, and a lease on an overlay does not see a map of the file below.
+LOCAL_DISKS = (b"ext4", b"xfs")
 
-def devices_in_memory() -> frozenset[int] | None:
-    """Returns the devices of the file systems that are only in memory; None outside of Linux.
 
-    Linux stamps a mapped file when a page of it becomes dirty. Pages that no disk backs never do, and other systems
-    promise nothing.
-    """
+def devices_of(kinds: tuple[bytes, ...]) -> frozenset[int] | None:
+    """Returns the devices of the file systems of these kinds; None outside of Linux, where nothing is promised."""
     try:
         mounts = Path("/proc/self/mountinfo").read_bytes().splitlines()
     except OSError:
         return None
-    numbers = (line.split()[2] for line in mounts if b" - tmpfs " in line or b" - ramfs " in line)
+    numbers = (line.split()[2] for line in mounts if line.partition(b" - ")[2].partition(b" ")[0] in kinds)
     return frozenset(os.makedev(*map(int, pair.split(b":"))) for pair in numbers)
 
 
