@@ -1,12 +1,13 @@
 #!/usr/bin/env python3
-"""Everyday commands, their Python calls and their views in the web UI, on small and on very large inputs.
+"""Everyday commands, their Python calls, and their views over HTTP and in the web UI, on small and on very large inputs.
 
-    benchmarks/everyday.py                                 everything; needs the extra `browser` and Chromium
-    benchmarks/everyday.py --only sweep --sizes 0.01,1     some of: jobs, tasks, sweep, log, outputs, files, pipeline
+    benchmarks/everyday.py                                 everything; needs the extra `browser`, and for pages Chromium
+    benchmarks/everyday.py --only sweep --sizes 0.01,1     some of `PARTS`
     benchmarks/everyday.py --only log --match 'logs|page'  only the measures whose names match
 
 Size 1 is a large input: see `PARTS`. Each part and size gets a new cluster with one master and one agent. Prints a JSON
-line for each measure, with its seconds and the processor seconds of all processes at each size, and two ratios:
+line for each measure, with its seconds, the processor seconds of all processes and of the master at each size, and
+two ratios:
 
 - `gap` compares the last size with what the job needs. That is the measure at the first size, and where the answer
   grows with the input, also the time of a plain program for as many rows, bytes, files or processes.
@@ -20,6 +21,7 @@ Run it with the Python of the `.venv` that bin/quickstart makes.
 from __future__ import annotations
 
 import argparse
+import hashlib
 import json
 import logging
 import os
@@ -29,23 +31,36 @@ import shlex
 import subprocess
 import sys
 import tempfile
+import urllib.request
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Any
+from string import Template
+from typing import Any, NamedTuple
 
-from cost import Cost, cost_of
+import psutil
+from cost import cost_of
+from reuse import GRAPH
 
 import depalma
 from depalma import LocalCluster
 
 sys.path.append(str(Path(__file__).resolve().parents[1]))
-from tests.browser.driver import COMPLETE, chromium, sign_in, visit
+from tests.browser.driver import COMPLETE, chromium, find_chromium, sign_in, visit
 
-#: For each measure and size: what it took, and the processor seconds of the plain program.
-Results = dict[str, list[tuple[Cost, float]]]
+
+class Run(NamedTuple):
+    """What a measure took at one size. All but the first are processor seconds."""
+
+    took_s: float
+    processor_s: float
+    master_s: float
+    plain_s: float
+
+
+Results = dict[str, list[Run]]
 OPTIONS = ("lr", "wd", "batch-size", "layers", "dropout", "warmup", "optimizer", "seed")
 COUNT_REQUESTS = """
 window.requests = 0;
@@ -72,9 +87,12 @@ class Lab:
     def measure(self, name: str, work: Callable[[], object], plain_s: float = 0, *, changes: bool = False) -> None:
         """Times some work. `plain_s` is what a plain program takes for as much data."""
         if changes or re.search(self._match, name):
+            master = psutil.Process(self._cluster.processes[0].pid)
+            before_s = sum(master.cpu_times()[:2])
             cost = cost_of(work, [each.pid for each in self._cluster.processes])
-            self._results.setdefault(f"{self._part}: {name}", []).append((cost, plain_s))
-            print(f"{cost.took_s:7.2f} s {cost.processor_s:7.2f} s  {name}", file=sys.stderr)
+            run = Run(*cost, sum(master.cpu_times()[:2]) - before_s, plain_s)
+            self._results.setdefault(f"{self._part}: {name}", []).append(run)
+            print(*(f"{seconds:7.2f} s" for seconds in run[:3]), f" {name}", file=sys.stderr)
 
     def _run(self, line: str, code: int = 0) -> None:
         done = subprocess.run(
@@ -91,6 +109,17 @@ class Lab:
             call = partial(self._run, f"{shlex.quote(sys.executable)} -m depalma.ctl {words}", code)
             self.measure(f"depalmactl {line}", call, plain_s, changes=changes)
 
+    def views(self, *paths: str, plain_s: float = 0, **values: object) -> None:
+        """Times requests to the master. The values replace `$name` in the paths."""
+        for path in paths:
+            self.measure(f"GET {path}", partial(self._get, Template(path).substitute(values)), plain_s)
+
+    def _get(self, path: str) -> None:
+        headers = {"Authorization": f"Bearer {Path(self._cluster.token_file).read_text().strip()}"}
+        request = urllib.request.Request(f"{self._cluster.masters[0]}/v1/{path}", headers=headers)
+        with urllib.request.urlopen(request) as answer:
+            answer.read()
+
     @cached_property
     def _page(self) -> Any:
         page = self._ends.enter_context(chromium()).new_page(viewport={"width": 1440, "height": 900})
@@ -101,7 +130,7 @@ class Lab:
 
     def pages(self, *views: str) -> None:
         """Times views in a tab that is open already, until they have all their data."""
-        for view in views:
+        for view in views if find_chromium() else ():
             if re.search(self._match, name := f"page {view}"):
                 self.measure(name, partial(self._show, self._page, view))
                 visit(self._page, "/schedules")  # A view that stays open is computed again and again.
@@ -149,6 +178,7 @@ def jobs(lab: Lab, count: int) -> None:
     lab.measure("client.accounting", lambda: list(client.accounting()), table_s)
     lab.measure("client.hosts", client.hosts)
     lab.measure("job.why", client.job(count).why)
+    lab.views("overview", "summary", "jobs?limit=60", "search/jobs?q=train-7", "queue", "job-names?name=train-7")
     lab.pages("/", "/jobs", "/jobs?q=train-7", "/queue", "/hosts", "/jobs/last", "/jobs/last/why")
     lab.ctl("submit --hold -- true", "run -q -- true", changes=True)
     changes = ("set 1-$half --priority 3", "hold 1-$half", "release 1-$half", "cancel -y 1-$count")
@@ -175,6 +205,7 @@ def tasks(lab: Lab, count: int) -> None:
     lab.measure("job.tasks", job.tasks, table_s)
     lab.measure("job.results", lambda: list(job.results(return_errors=True)), table_s)
     lab.measure("client.compare", partial(client.compare, 1), table_s)
+    lab.views("overview", "jobs/1", "jobs/1/map", "jobs/1/failures", "tasks/1.7/call", "origin?jobs=1")
     lab.pages("/jobs/1", "/tasks/1.7")
     lab.ctl("retry 1", changes=True)
     client.job(1).wait()
@@ -272,16 +303,112 @@ def pipeline(lab: Lab, count: int) -> None:
     lab.pages("/jobs/3")
 
 
-#: Each part with the number of jobs, tasks, lines or files at size 1.
+def _add_one(number: int) -> int:
+    return number + 1
+
+
+def chain(lab: Lab, count: int) -> None:
+    """A map of calls that follows another one, beside two maps that have nothing to do with each other."""
+    client, table_s = lab.client, rows_s(count, 1)
+
+    def first() -> depalma.JobHandle:
+        return client.map(_add_one, range(count))
+
+    client.submit(_add_one, 0).result()
+    works = {
+        "two plain maps": lambda: [job.wait() for job in (first(), first())],
+        "client.map(after_each=job)": lambda: client.map(_add_one, range(count), after_each=first()).wait(),
+        "client.map(f, job)": lambda: client.map(_add_one, first()).wait(),
+    }
+    for name, work in works.items():
+        lab.measure(name, work, table_s, changes=True)
+    lab.ctl("show 7", "origin 7", "origin 7.3", "origin 5")
+    lab.measure("client.job(id)[-1].result", lambda: client.job(7)[-1].result())
+    lab.measure("client.submit(sum, job)", lambda: client.submit(sum, client.job(7)).result(), table_s, changes=True)
+    lab.views("jobs/7/graph", "origin?jobs=7")
+
+
+def _make_sheet(lab: Lab, count: int) -> None:
+    rows = "".join(f"s{number},in/{number},c{number % 7}\n" for number in range(count))
+    (lab.directory / "samples.csv").write_text(f"sample,reads,condition\n{rows}")
+
+
+def samples(lab: Lab, count: int) -> None:
+    """A graph with `reuse` over a sheet: three steps for each sample and its local file, and one that joins them."""
+    lab.make_files(count)
+    _make_sheet(lab, count)
+    (lab.directory / "graph.yaml").write_text(GRAPH)
+    processes_s, reading_s = 3 * lab.plain_s("ls in | xargs -I {} bash -c 'rev in/{}'"), lab.plain_s("sha256sum in/*")
+    lab.ctl("submit --wait -f graph.yaml", plain_s=processes_s, changes=True)
+    lab.ctl("submit --wait -f graph.yaml # again", "result 8 --output .", plain_s=reading_s, changes=True)
+    lab.ctl("submit --dry-run -f graph.yaml", "origin table", "origin table # again", plain_s=reading_s)
+    lab.ctl("show counts", "why counts", "show 7", "origin counts", "origin 7.3")
+    lab.ctl("origin counts --output anew", "result counts --output all", plain_s=lab.plain_s("cp -r in copy"))
+    lab.measure("client.origin", partial(lab.client.origin, lab.directory / "table"), reading_s)
+    lab.measure("client.compare", partial(lab.client.compare, 7), rows_s(count))
+    sha256 = hashlib.sha256((lab.directory / "table").read_bytes()).hexdigest()
+    lab.views("origin?sha256=$sha256", "origin?jobs=8", "jobs/7", "jobs/7/files", "jobs/8/graph", sha256=sha256)
+    lab.pages("/jobs/7", "/jobs/8")
+    (lab.directory / "in" / "3").write_text("changed\n")
+    lab.ctl("submit --dry-run -f graph.yaml # changed", plain_s=reading_s)
+    lab.ctl("submit --wait -f graph.yaml # changed", "rm -y counts", plain_s=reading_s, changes=True)
+
+
+SHEET_GRAPH = """\
+name: study
+jobs:
+  align: {csv: samples.csv, by: sample, hold: true, command: "align {reads} > out.bam"}
+  call: {after-each: align, input: "job:align", command: "call {}/out.bam {condition} > calls"}
+  total: {after-each: call, input: "job:call", by: condition, command: "cat */calls > {}.txt"}
+"""
+
+
+def sheet(lab: Lab, count: int) -> None:
+    """A graph over a long sheet, with a follower and groups. It is held, so that no task runs."""
+    client, table_s = lab.client, rows_s(count)
+    _make_sheet(lab, count)
+    (lab.directory / "graph.yaml").write_text(SHEET_GRAPH)
+    lab.ctl("submit --dry-run -f graph.yaml", plain_s=table_s)
+    lab.ctl("submit -f graph.yaml", "submit --after-each 2 'gzip {sample}'", plain_s=table_s, changes=True)
+    lab.ctl("show study", "why study", "show 2", "show 2.7", "why 2", "why 3", "origin study", "origin 3.0", "top")
+    lab.ctl("show 2 --tasks queued", plain_s=table_s)
+    lab.measure("client.compare", partial(client.compare, 2), table_s)
+    lab.measure("client.steps", partial(client.steps, "study"))
+    lab.views("jobs/2", "jobs/2/map", "jobs/2/why", "jobs/3/graph", "origin?jobs=3", "queue", "summary")
+    lab.pages("/jobs/2", "/jobs/3")
+    lab.ctl("cancel -y study", "retry study", "cancel -y study # again", "rm -y 1-4", plain_s=table_s, changes=True)
+
+
+def steps(lab: Lab, count: int) -> None:
+    """A graph of many steps, each of which takes the files of an earlier one. The first is held."""
+    client, table_s = lab.client, rows_s(count)
+    lines = ["name: tree", "jobs:", "  s0: {command: make, hold: true}"]
+    lines += [f"  s{step}: {{command: make {step}, input: 'job:s{(step - 1) // 2}'}}" for step in range(1, count)]
+    (lab.directory / "graph.yaml").write_text("\n".join(lines))
+    lab.measure("graph.load", partial(client.graph().load, lab.directory / "graph.yaml"), table_s)
+    lab.ctl("submit --dry-run -f graph.yaml", plain_s=table_s)
+    lab.ctl("submit -f graph.yaml", plain_s=table_s, changes=True)
+    lab.ctl("show tree", "why tree", "origin tree", plain_s=table_s)
+    lab.ctl("show last", "why last", "origin last", "jobs", "top")
+    lab.measure("client.steps", partial(client.steps, "tree"), table_s)
+    lab.views("overview", "jobs?limit=60", "jobs/1", "jobs/1/graph", "job-names?name=tree", "queue", "summary")
+    lab.pages("/jobs", "/jobs/1")
+    changes = ("set tree --priority 3", "cancel -y tree", "retry tree", "cancel -y tree # again", "rm -y tree")
+    lab.ctl(*changes, plain_s=table_s, changes=True)
+
+
+#: Each part with the number of jobs, tasks, lines, files, samples or steps at size 1.
 PARTS = {jobs: 1_000, tasks: 10_000, sweep: 1_000, log: 300_000, outputs: 500, files: 1_000, pipeline: 500}
+PARTS |= {chain: 10_000, samples: 100, sheet: 10_000, steps: 1_000}
 
 
-def summary(name: str, sizes: list[float], runs: list[tuple[Cost, float]]) -> dict[str, Any]:
+def summary(name: str, sizes: list[float], runs: list[Run]) -> dict[str, Any]:
     """Returns the line of a measure."""
-    used_s, tick_s = [cost.processor_s for cost, _ in runs], 0.02  # The kernel counts in steps of 10 ms.
-    line = {"measure": name, "s": [round(cost.took_s, 2) for cost, _ in runs]}
-    line |= {"processor_s": [round(each, 2) for each in used_s], "plain_s": round(runs[-1][1], 2)}
-    line["gap"] = round(used_s[-1] / max(tick_s, used_s[0] + runs[-1][1]), 1)
+    used_s, tick_s = [run.processor_s for run in runs], 0.02  # The kernel counts in steps of 10 ms.
+    line = {"measure": name, "s": [round(run.took_s, 2) for run in runs]}
+    line["processor_s"] = [round(each, 2) for each in used_s]
+    line |= {"master_s": [round(run.master_s, 2) for run in runs], "plain_s": round(runs[-1].plain_s, 2)}
+    line["gap"] = round(used_s[-1] / max(tick_s, used_s[0] + runs[-1].plain_s), 1)
     if len(runs) > 2 and used_s[-2] - used_s[0] > 5 * tick_s:
         line["growth"] = round((used_s[-1] - used_s[0]) / (used_s[-2] - used_s[0]) * sizes[-2] / sizes[-1], 1)
     return line
