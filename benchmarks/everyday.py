@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Everyday commands, their Python calls, and their views over HTTP and in the web UI, on small and on very large inputs.
+"""Everyday commands, their Python calls, and their views over HTTP and in the web UI, on small and very large inputs.
 
     benchmarks/everyday.py                                 everything; needs the extra `browser`, and for pages Chromium
     benchmarks/everyday.py --only sweep --sizes 0.01,1     some of `PARTS`
@@ -31,6 +31,7 @@ import shlex
 import subprocess
 import sys
 import tempfile
+import time
 import urllib.request
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -363,13 +364,21 @@ jobs:
 """
 
 
+def _await_tasks(follower: depalma.JobHandle) -> None:
+    while follower.view().tasks.total == 1:
+        time.sleep(0.1)
+
+
 def sheet(lab: Lab, count: int) -> None:
     """A graph over a long sheet, with a follower and groups. It is held, so that no task runs."""
     client, table_s = lab.client, rows_s(count)
     _make_sheet(lab, count)
     (lab.directory / "graph.yaml").write_text(SHEET_GRAPH)
     lab.ctl("submit --dry-run -f graph.yaml", plain_s=table_s)
-    lab.ctl("submit -f graph.yaml", "submit --after-each 2 'gzip {sample}'", plain_s=table_s, changes=True)
+    lab.ctl("submit -f graph.yaml", plain_s=table_s, changes=True)
+    lab.measure("until the followers have their tasks", partial(_await_tasks, client.job(3)), table_s, changes=True)
+    lab.ctl("submit --after-each 2 'gzip {sample}'", plain_s=table_s, changes=True)
+    _await_tasks(client.job(4))
     lab.ctl("show study", "why study", "show 2", "show 2.7", "why 2", "why 3", "origin study", "origin 3.0", "top")
     lab.ctl("show 2 --tasks queued", plain_s=table_s)
     lab.measure("client.compare", partial(client.compare, 2), table_s)
