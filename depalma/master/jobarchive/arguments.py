@@ -47,6 +47,7 @@ class ArgumentReader:
         self._blobs = blobs
         self._patience_s = patience_s
         self._unreadable: set[str] = set()
+        self._at_hand = ""  #: the blob that was read last, for which the disk need not be asked again
 
     async def text(self, job: Job, index: int) -> str | None:
         """Returns the argument of a task in a job that has arguments; None if it is gone or cannot be read."""
@@ -73,8 +74,9 @@ class ArgumentReader:
         if self._blobs is None or digest in self._unreadable:
             return None
         try:
-            if not self._blobs.has(digest):
+            if digest != self._at_hand and not self._blobs.has(digest):
                 await self._fetch(self._blobs, digest)
+            self._at_hand = digest
             return await self._blobs.item(digest, position, _READ_BYTES)
         except (UnknownBlob, BadBlob, OSError, ValueError, IndexError) as error:  # OSError includes TimeoutError
             log.info("the arguments in blob %s cannot be read: %r", digest[:12], error)

@@ -7,9 +7,10 @@ import pickletools
 import struct
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any
+
+from msgspec import Struct
 
 #: Enough for the dozens of settings that a training may be called with.
 MAX_CHARACTERS = 1_000
@@ -26,13 +27,12 @@ _MAX_FLOAT_DIGITS = 17
 _EMPTY = {"EMPTY_LIST": "[]", "EMPTY_SET": "{}", "EMPTY_DICT": "{}"}
 
 
-@dataclass(slots=True, eq=False)
-class _Node:
+class _Node(Struct, eq=False):
     """A container, an object (its class before the bracket), or a name alone."""
 
     opening: str
     closing: str = ""
-    items: list[Any] = field(default_factory=list)
+    items: list[Any] = []
     between: str = ""  #: of keys and values, if the items are those in turns
 
 
@@ -89,8 +89,11 @@ def _step(stacks: list[list[Any]], memo: dict[int, Any], operation: pickletools.
         memo[len(memo) if value is None else value] = stacks[-1][-1]
     elif name.endswith("GET"):
         stacks[-1].append(memo[value])
+    elif not (takes := operation.stack_before):
+        if operation.stack_after:
+            stacks[-1].append(value if isinstance(value, int | float) else _made(name, value, []))
     else:
-        takes, operands = operation.stack_before, []
+        operands = []
         if pickletools.markobject in takes:
             takes, operands = takes[: takes.index(pickletools.markobject)], stacks.pop()
         operands[:0] = [stacks[-1].pop() for _ in takes][::-1]
@@ -159,9 +162,9 @@ def _shortest_number(layout: str, data: bytes) -> Any:
 
 
 def _text(node: _Node) -> str:
-    """Renders a node, and stops as soon as the text is longer than `MAX_CHARACTERS`."""
+    """Renders the items of a node without brackets, and stops as soon as the text is longer than `MAX_CHARACTERS`."""
     text = ""
-    for piece in _pieces(node, _MAX_DEPTH):
+    for piece in _pieces(node, _MAX_DEPTH) if node.items else ():
         text += piece
         if len(text) > MAX_CHARACTERS:
             break

@@ -65,12 +65,15 @@ def by_text(by: str, columns: Columns) -> str:
 
 def _as_directory(value: str) -> str:
     """Returns a name that `*` matches. A leading `-` stays, since it is the sign of a number."""
-    return _as_path(re.sub(r"/|\A\.", "_", value))
+    return _as_text(("_" + value[1:] if value.startswith(".") else value).replace("/", "_"))
 
 
 def _as_path(value: str) -> str:
-    value = value.encode(errors="surrogateescape").decode(errors="backslashreplace")
-    return "/".join(part for part in value.split("/") if part not in ("", ".", ".."))
+    return "/".join(part for part in _as_text(value).split("/") if part not in ("", ".", ".."))
+
+
+def _as_text(value: str) -> str:
+    return value.encode(errors="surrogateescape").decode(errors="backslashreplace")
 
 
 def by_problem(by: str, columns: Columns) -> str:
@@ -162,8 +165,8 @@ def groups_of(by: str, columns: Columns, rows: Sequence[Row]) -> Groups:
         members.append(position)
         if row != (first := rows[members[0]]):
             for place in range(columns.count):
-                if row[place : place + 1] != first[place : place + 1]:
-                    mixed.setdefault(place, (members[0], position))
+                if place not in mixed and row[place : place + 1] != first[place : place + 1]:
+                    mixed[place] = members[0], position
     names = list(map(_as_directory, by_value))
     if "" in names:
         raise ValueError(f"row {list(by_value.values())[names.index('')][0] + 1} has no value that can be a name")

@@ -9,7 +9,6 @@ import re
 import shlex
 from collections.abc import Iterable
 from functools import lru_cache
-from itertools import count, takewhile
 
 from depalma.model.jobs import Columns
 
@@ -30,7 +29,7 @@ class NamedRow(tuple[str, ...]):
 
     def __new__(cls, cells: Iterable[str] = (), name: str = "") -> NamedRow:
         """Makes the row. Only an argument of a job with `Columns.in_rows` can hold the name."""
-        row = super().__new__(cls, cells)
+        row = tuple.__new__(cls, cells)
         row.name = name
         return row
 
@@ -51,11 +50,12 @@ def row_in(columns: Columns, argument: str) -> tuple[Row, int | None]:
     if not columns.in_rows:
         return (argument,), None
     entries = entries_in(argument)
-    row = tuple(entries[name] for name in takewhile(entries.__contains__, (f"_{place}" for place in count(1))))
-    if "_name" in entries:
-        row = NamedRow(row, entries["_name"])
-    number = entries.get("_seq", "")
-    return row, int(number) if re.fullmatch("[0-9]{1,18}", number) else None
+    cells: list[str] = []
+    while (cell := entries.get(f"_{len(cells) + 1}")) is not None:
+        cells.append(cell)
+    row = NamedRow(cells, entries["_name"]) if "_name" in entries else tuple(cells)
+    number = entries.get("_seq")
+    return row, int(number) if number and re.fullmatch("[0-9]{1,18}", number) else None
 
 
 def check_row(columns: Columns, argument: str) -> None:
@@ -69,6 +69,8 @@ def check_row(columns: Columns, argument: str) -> None:
 
 def entries_in(row: str) -> dict[str, str]:
     """Returns the entries of a row by their names, without their quotes."""
+    if "'" not in row:
+        return dict(ENTRY.findall(row))
     return {
         name: value.removeprefix("'").removesuffix("'").replace("'\"'\"'", "'") for name, value in ENTRY.findall(row)
     }

@@ -107,7 +107,7 @@ class Template:
 
     def words(self, row: Row, number: int, slot: str) -> list[str]:
         """Returns the words of a task whose command is no shell line. `slot` is the value of `{%}`."""
-        return self._filled(lambda match: [slot] if match[0] == "{%}" else _values(match, row, number).values())
+        return self._filled(lambda match: [slot] if match[0] == "{%}" else values_at(match, row, number))
 
     def line(self, row: Row, number: int, *, hides_columns: bool = False) -> tuple[str, dict[str, str]]:
         """Returns the shell line of a task, and the variables to which that refers.
@@ -126,7 +126,7 @@ class Template:
             """Returns the values of a replacement string, escaped for the quote that is open at its place."""
             if place.match[0] == "{%}":
                 return _reference((), place)
-            values = _values(place.match, row, number).values()
+            values = values_at(place.match, row, number)
             if place.quote == "$'":
                 return re.sub(r"(['\\])", r"\\\1", " ".join(values))
             if place.quote == "'":
@@ -197,7 +197,12 @@ def with_values(text: str, columns: Columns, row: Row, escape: Callable[[str], s
 
 def values_at(place: re.Match[str], row: Row, number: int) -> list[str]:
     """Returns the values of a replacement string, which has its form by position."""
-    return list(_values(place, row, number).values())
+    if place[0] in ("{#}", "{%}"):  # Only the agent knows the slot.
+        return [str(number)] if place[0] == "{#}" else []
+    make = _PARTS[place["part"]][1]
+    if position := int(place["position"] or 0):
+        return [make(row[position - (position > 0)])] if abs(position) <= len(row) else []
+    return [make(row.name)] if isinstance(row, NamedRow) else list(map(make, row))
 
 
 def _replacements(word: str, columns: Columns) -> list[re.Match[str]]:
@@ -275,8 +280,8 @@ def unknown_names(text: str, headings: Collection[str]) -> list[str]:
 
 def filled(text: str, row: Row, number: int, headings: Sequence[str] = ()) -> str:
     """Returns a text with a row's values in place of its replacement strings, unquoted. It is not for commands."""
-    text = with_positions(text, headings)
-    return REPLACEMENT.sub(lambda match: " ".join(_values(match, row, number).values()), text)
+    text = with_positions(text, headings) if headings else text
+    return REPLACEMENT.sub(lambda match: " ".join(values_at(match, row, number)), text)
 
 
 def with_constants(line: str, place: re.Pattern[str], value_of: Callable[[re.Match[str]], str]) -> str:
@@ -308,17 +313,11 @@ def _values(match: re.Match[str], row: Row, number: int) -> dict[str, str]:
     `{1.}` gives `{"_1_noext": "a"}` for the row `("a.txt",)`. `number` is the value of `{#}`. The slot `{%}` gives
     none, because only the agent knows it.
     """
-    if match[0] in ("{#}", "{%}"):
-        return {"_seq": str(number)} if match[0] == "{#}" else {}
-    ending, make = _PARTS[match["part"]]
-    if isinstance(row, NamedRow) and not match["position"]:
-        return {f"_name{ending}": make(row.name)}
-    places = [int(match["position"])] if match["position"] else range(1, len(row) + 1)
-    return {
-        f"_{place}{ending}".replace("-", "last"): make(row[place - (place > 0)])
-        for place in places
-        if abs(place) <= len(row)
-    }
+    values, ending, position = values_at(match, row, number), _PARTS[match["part"]][0], match["position"]
+    if match[0] == "{#}" or position or isinstance(row, NamedRow):
+        name = "seq" if match[0] == "{#}" else position.replace("-", "last") if position else "name"
+        return {f"_{name}{ending}": value for value in values}
+    return {f"_{place}{ending}": value for place, value in enumerate(values, 1)}
 
 
 #: Stands among the open brackets for the first of a command's `((`. It is quoted as `(` is, since sh takes these for

@@ -18,6 +18,8 @@ from functools import lru_cache
 from itertools import takewhile
 from typing import NamedTuple
 
+from msgspec import Struct
+
 from depalma.model.jobs import Columns, JobSpec
 from depalma.model.submission.cells import cells_of_options
 from depalma.model.submission.map_rows import ENTRY, NamedRow, entries_in, row_in
@@ -57,7 +59,7 @@ _KEYWORD = re.compile(r"(?:(\w+)=|'([^'\\]+)': )(.*)", re.DOTALL)
 _RECORD = re.compile(r"(?:\{|[\w.<>]+\()(.*?)[)}]?", re.DOTALL)
 
 
-class _Parameter(NamedTuple):
+class _Parameter(Struct, frozen=True, gc=False):
     place: int  #: among the words of the command; 0 if no option names it
     name: str
     value: str
@@ -77,6 +79,14 @@ class _Options(NamedTuple):
     varying: list[tuple[_Option, set[str]]]  #: each with the variables that it uses
     constants: list[_Parameter]
     variables: frozenset[str]  #: all that the command uses
+
+
+class _Shape(NamedTuple):
+    """What the rows of a command have in common if they have equally many cells."""
+
+    options: _Options
+    headings: dict[str, str]  #: by the variable of the column
+    names: dict[str, str]  #: of all columns that have a value, unless an option names them
 
 
 def parameters_and_name(spec: JobSpec, argument: str) -> tuple[dict[str, str], str]:
@@ -138,11 +148,11 @@ def _by_name(parameters: Sequence[_Parameter]) -> dict[str, str]:
 
     A name that has different values gets all of them, in the command's order, since only the program knows which count.
     """
-    if len(plain := {name: value for _, name, value in parameters}) == len(parameters):
+    if len(plain := {one.name: one.value for one in parameters}) == len(parameters):
         return plain
     values: dict[str, list[str]] = {parameter.name: [] for parameter in parameters}
-    for _, name, value in sorted(parameters, key=lambda parameter: parameter.place):
-        values[name].append(value)
+    for one in sorted(parameters, key=lambda parameter: parameter.place):
+        values[one.name].append(one.value)
     return {name: " ".join(given) if len(set(given)) > 1 else given[0] for name, given in values.items()}
 
 
@@ -153,30 +163,17 @@ def _of_command(spec: JobSpec, argument: str) -> tuple[list[_Parameter], list[_P
     """
     layout = spec.columns or ONE_VALUE
     row, number = row_in(layout, argument) if argument else ((), None)
-    variables = {f"_{place}": value for place, value in enumerate(row, 1)}
-    columns = list(variables)
-    headings = {column: heading for column, heading in zip(columns, layout.names, strict=False) if heading}
-    if layout.mixed:  # The task of a group has no value in these columns.
-        columns = [column for place, column in enumerate(columns) if place not in layout.mixed]
-        headings = {column: heading for column, heading in headings.items() if column in columns}
     is_named = isinstance(row, NamedRow)  # The cells have then counted in the job that this one follows.
     is_cut = argument.endswith(_CUT)  # The row may have more columns then, so its last one is unknown.
-    width = min(layout.count, len(row) + 1) if is_cut else len(row)
-    options, constants, referred = _options_of(spec, width, is_named=is_named)
-    if referred and (row or is_named) and not is_cut:
+    (options, constants, referred), headings, names = _shape(
+        spec.argv, spec.line, layout, spec.option_places, len(row), is_named=is_named, is_cut=is_cut
+    )
+    variables = {f"_{place}": value for place, value in enumerate(row, 1)}
+    if options and (row or is_named) and not is_cut and not referred <= variables.keys():
         variables |= template_of(spec).variables(row, number or 0)
         if number is None:
             variables.pop("_seq", None)
-    may_use_any = is_named or not referred or (is_cut and any(variable.startswith("_last") for variable in referred))
-    unused = set() if may_use_any else set(columns) - {_column_of(variable, width) for variable in referred}
-    if unused and spec.option_places:
-        unused -= {f"_{position + 1}" for position in cells_of_options(spec)}
-
-    def of_column(column: str, name: str) -> _Parameter:
-        """Returns a column of the map as the parameter `name`, marked as unused if the command ignores it."""
-        return _Parameter(0, _UNUSED + name if column in unused else name, variables[column])
-
-    own = [of_column(column, heading) for column, heading in headings.items()]
+    own = [_Parameter(0, names[column], variables[column]) for column in headings]
     named = set(headings)
     for written, used_as_written in options:
         option = _with_further_numbers(written, variables) if written.further else written
@@ -184,16 +181,36 @@ def _of_command(spec: JobSpec, argument: str) -> tuple[list[_Parameter], list[_P
         if not used:
             constants = [*constants, _Parameter(option.place, option.name, option.value)]
             continue
-        is_derived = not _REFERENCE.fullmatch(option.value)
+        whole = _REFERENCE.fullmatch(option.value)
         # `--out runs/{1}` says nothing new beside `--lr {1}`, and a heading wins over the name of an option.
-        if not used <= variables.keys() or used <= (named if is_derived and option == written else set(headings)):
+        if not used <= variables.keys() or used <= (headings.keys() if whole or option != written else named):
             continue
-        value = _REFERENCE.sub(lambda match: variables[match[1]], option.value)
+        value = variables[whole[1]] if whole else _REFERENCE.sub(lambda match: variables[match[1]], option.value)
         if not option.needs_number or _NUMBER.fullmatch(value):
             own.append(_Parameter(option.place, option.name, value))
             named |= used
-    own += [of_column(column, column if len(columns) > 1 else UNNAMED) for column in columns if column not in named]
+    own += [_Parameter(0, name, variables[column]) for column, name in names.items() if column not in named]
     return own, constants
+
+
+@lru_cache(maxsize=256)
+def _shape(
+    argv: tuple[str, ...], line: str, layout: Columns, in_options: tuple[str, ...], cells: int, *, is_named: bool,
+    is_cut: bool,
+) -> _Shape:  # fmt: skip
+    spec = JobSpec(kind="command", argv=argv, line=line, columns=layout, option_places=in_options)
+    # The task of a group has no value in the mixed columns.
+    columns = {f"_{place + 1}": place for place in range(cells) if place not in layout.mixed}
+    headings = {column: name for column, place in columns.items() for name in layout.names[place : place + 1] if name}
+    width = min(layout.count, cells + 1) if is_cut else cells
+    options = _options_of(spec, width, is_named=is_named)
+    referred = options.variables
+    may_use_any = is_named or not referred or (is_cut and any(variable.startswith("_last") for variable in referred))
+    unused = set() if may_use_any else set(columns) - {_column_of(variable, width) for variable in referred}
+    if unused and in_options:
+        unused -= {f"_{position + 1}" for position in cells_of_options(spec)}
+    names = {column: headings.get(column, column if len(columns) > 1 else UNNAMED) for column in columns}
+    return _Shape(options, headings, names | {column: _UNUSED + names[column] for column in unused})
 
 
 def _with_further_numbers(option: _Option, variables: dict[str, str]) -> _Option:
