@@ -90,7 +90,7 @@ HOMES = {
     "urllib3": ("common/files/http_downloads.py",),
     "pyfastcdc": ("common/files/chunking.py",),
     "distributed": ("integrations/dask.py", "integrations/dask_processes.py"),
-    "dask": ("integrations/dask_caller.py", "integrations/dask_processes.py"),
+    "dask": ("client/executors/dask_scheduler.py", "integrations/dask_caller.py", "integrations/dask_processes.py"),
     "joblib": ("integrations/joblib_backend.py",),
     "pytest": ("integrations/pytest_plugin.py",),
     "snakemake_interface_common": ("integrations/snakemake_executor.py",),
@@ -99,7 +99,7 @@ HOMES = {
     "sqlite3": ("master/jobarchive/", "master/history/", "master/backup/databases.py"),
 }
 #: Small modules of values that every package may import.
-SHARED = ("errors", "items", "model", "back_off", "own_variables")
+SHARED = ("errors", "items", "model", "back_off", "own_variables", "after_import")
 #: The top of the package, from the ground up. Each name imports only from the floors below its own.
 FLOORS = (
     "errors items",
@@ -120,6 +120,7 @@ MAY_IMPORT = {
     "items": "",
     "back_off": "",
     "own_variables": "",
+    "after_import": "",
     "model": "",
     "event_loop": "",
     "loop_errors": "",

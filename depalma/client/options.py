@@ -231,5 +231,6 @@ class FunctionOptions(JobOptions, total=False):
     """Modules that a worker imports before its first call. With `isolate`, no call then pays for their import.
     Default: none."""
     durable: bool
-    """Whether results are stored so that they outlive their host. If not, a large result stays where it was made until
-    a task or the client asks for it, and is computed again if it is lost. Default: True."""
+    """Whether each call is a task in the log, so that it and its result outlive the program. If not, the program sends
+    the calls to the hosts itself, which is much faster. Their values stay in memory there, are computed again if they
+    are lost, and end with the program. Default: True, except for joblib and Dask."""

@@ -43,8 +43,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 #: After Ctrl-C, how long to wait for a master that takes the cancellation.
 _INTERRUPTED_S = 2.0
-#: So many calls beyond the slots hide the way to the hosts: on two slots, Dask's small shuffles took a third less time.
-#: Each one more would keep another partition in the caller's memory.
+#: So many calls beyond the slots hide the way to the hosts. Each one more would keep another of Dask's partitions.
 _AHEAD = 8
 
 
@@ -99,7 +98,7 @@ class Executor(StandardExecutor):
         durable = options.pop("durable", None)
         if not isinstance(durable, bool | None):
             raise bad_option("durable", durable, "True or False")
-        self._is_durable = durable is not False
+        self._durable, self._is_durable = durable, durable is not False
         self._options = option_checks.of_executor(options, max_workers)
         self._calls_per_worker = options.get("max_tasks_per_child") or 0
         self._initializer = None if initializer is None else self._initializer_type(initializer, initargs or ())
@@ -230,7 +229,7 @@ class Executor(StandardExecutor):
 
     def with_options(self, **options: Unpack[specs.FunctionOptions]) -> Executor:
         """Returns an executor with these options changed; it ends with this one. Equal options give the same one."""
-        merged: specs.FunctionOptions = {**self._options, "durable": self._is_durable, **options}
+        merged: Any = {**self._options, "durable": self._durable, **options}
         key = repr(sorted(merged.items()))
         with self._lock:
             if self._job.closed:
@@ -244,6 +243,18 @@ class Executor(StandardExecutor):
                 self._siblings[key]._surroundings = self._surroundings
                 dask_shuffles.end(self._siblings[key])  # Nobody shuts it down, as it ends with this one.
             return self._siblings[key]
+
+    def __call__(self, graph: Any, keys: Any, **options: Any) -> Any:
+        """Computes a graph for Dask, as in `collection.compute(scheduler=executor)`.
+
+        Intermediate results stay on the hosts. The calls skip the log, unless the executor was given `durable=True`
+        or an option that needs the log.
+        """
+        from depalma.client.executors import dask_scheduler  # It imports Dask.
+
+        is_durable = option_checks.is_durable_for_library({**self._options, "durable": self._durable})
+        executor = self if is_durable == self._is_durable else self.with_options(durable=False)
+        return dask_scheduler.compute(executor, graph, keys, **options)
 
     def flush(self, timeout_s: float | None = None) -> None:
         """Returns when all calls so far were sent (after shutdown: and the job is closed), or after the timeout."""
@@ -261,8 +272,6 @@ class Executor(StandardExecutor):
         Dask and other libraries read this attribute of the standard executors to decide how many calls to keep in
         flight.
         """
-        if not self._job.closed:
-            dask_shuffles.begin(self)  # Dask may have been imported since the executor was made.
         limit = self._options.get("max_running")
         return limit or _AHEAD + sum(host.slots for host in self._core.run(HostMethods.hosts()) if host.state == "up")
 
@@ -313,8 +322,7 @@ class Executor(StandardExecutor):
                 prepared = self._core.with_project(specs.function_job(own, [], is_open=True, options=options))
                 if not self._is_durable and (option := option_needing_log(prepared.spec)):
                     raise ValueError(f"{option}: given with durable=False, whose calls are no tasks; leave one out")
-                prepared = self._surroundings.added_to(prepared)
-                prepared = self._for_own_workers(prepared)
+                prepared = self._for_own_workers(self._surrounded(prepared))
                 # With `reuse`, the job's function would count for the calls of other functions too.
                 is_shared = isinstance(fn, types.FunctionType) and not prepared.spec.reuse
                 if not is_shared or sources.futures_in([prepared.function]):
@@ -323,6 +331,9 @@ class Executor(StandardExecutor):
             elif self._prepared.attached is not None:
                 self._prepared = self._prepared.attached.with_current_files(self._prepared, self._core.run)
             return self._prepared
+
+    def _surrounded(self, prepared: PreparedJob) -> PreparedJob:
+        return self._surroundings.added_to(prepared)
 
     def _for_own_workers(self, prepared: PreparedJob) -> PreparedJob:
         """Returns the job with the name of the executor's workers, and with what says how long these live."""
