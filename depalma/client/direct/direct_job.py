@@ -10,7 +10,7 @@ import threading
 from contextlib import suppress
 from functools import partial
 from typing import Any
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from msgspec.structs import replace
 
@@ -55,6 +55,8 @@ class Handle:
 
 #: The values of attachments and of durable futures, by program, for as long as these live.
 _given: WeakKeyDictionary[Any, dict[str, Handle]] = WeakKeyDictionary()
+#: The same values by program and key. All handles of a durable job name a task by one key, so they share its value.
+_by_key: WeakValueDictionary[tuple[str, int], Value] = WeakValueDictionary()
 
 
 class DirectJob:
@@ -65,6 +67,7 @@ class DirectJob:
     def __init__(self, core: ClientCore) -> None:
         self.pending = PendingFutures(core.connections)
         self.closed = False
+        self.was_cancelled = False  #: by somebody else, as far as a pilot has told
         self._core = core
         self._program: Program | None = None
         self._expected = Expected(False, None)
@@ -108,9 +111,10 @@ class DirectJob:
             handle.value.is_for_program = False
             value: Value = handle.value
             return value
-        handle, is_new = _handle_of(future, program, None, future._key)
+        owner = future._as_future()
+        handle, is_new = _handle_of(owner, program, None, future._key)
         if is_new:
-            future._as_future().add_done_callback(partial(self._fetch_soon, program, handle.value))
+            owner.add_done_callback(partial(self._fetch_soon, program, handle.value))
         return handle.value
 
     def _fetch_soon(self, program: Program, value: Value, future: TaskFuture) -> None:
@@ -238,6 +242,7 @@ class _PilotFuture(TaskFuture[None]):
     def settle(self, job: int, result: TaskResult, *_: Any, **__: Any) -> None:
         """Passes the pilot's result on. Its output and its files were shown as those of any task."""
         if not self.done():
+            self._lane.owner.was_cancelled |= result.state == "cancelled"
             shown = replace(result, tail=None, leftover_files=())
             self._program.post(partial(self._program.plan.pilot_ended, self._lane, job, shown))
             self._complete(self.set_result, None)
@@ -246,6 +251,7 @@ class _PilotFuture(TaskFuture[None]):
         """Passes on that the pilot was refused, or that its result will never come."""
         if getattr(error, "code", "") == "job_closed":
             error = JobCancelled("the job of the call was cancelled")
+            self._lane.owner.was_cancelled = True
         if not self.done():
             self._post_failure(error)
             self._complete(self.set_result, None)
@@ -263,5 +269,8 @@ def _handle_of(owner: object, program: Program, data: bytes | None, key: int | N
     handles = _given.setdefault(owner, {})
     if program.name in handles:
         return handles[program.name], False
-    value = Value(new_key() if key is None else key, len(data or b""), data)
+    key = new_key() if key is None else key
+    value = _by_key.get((program.name, key))
+    if value is None or value.failure is not None:  # The task may have been retried.
+        value = _by_key[program.name, key] = Value(key, len(data or b""), data)
     return handles.setdefault(program.name, Handle(program, value)), True

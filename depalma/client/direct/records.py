@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 Ending = tuple[int, "TaskResult"] | BaseException
 
 
-@dataclass(eq=False, slots=True)
+@dataclass(eq=False, slots=True, weakref_slot=True)
 class Value:
     """The result of a call, or data of the program: an attachment, or the result of a durable task."""
 

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from typing_extensions import TypeVar
 
     from depalma.client.http.connections import ConnectionPool
+    from depalma.client.jobs.task_sequence import TaskSequence
 
     R = TypeVar("R", default=Any)  #: what a function returns
 else:
@@ -72,8 +73,8 @@ class _RemoteValue:
         self._original = original  #: errors are those that the function raised, and not JobFailed
         self._values: list[Any] = []  #: Threads that ask at once each download it, and all return the first.
 
-    def get(self, timeout_s: float | None) -> Any:
-        """Downloads and unpickles the value the first time, and returns it.
+    def get(self, timeout_s: float | None, *, keeps: bool = True) -> Any:
+        """Downloads and unpickles the value unless it was kept, and returns it.
 
         After an error the next call tries again.
         """
@@ -82,6 +83,8 @@ class _RemoteValue:
             value, error = _unpickled(self._job, self._result, data, self._original)
             if error is not None:
                 raise error
+            if not keeps:
+                return value
             self._values.append(value)
             del self._values[1:]
         return self._values[0]
@@ -156,6 +159,7 @@ class TaskFuture(Future[R], FutureArgument):
     _modules: frozenset[str] = frozenset()  #: the user's modules of its call, which its value may need too
     _small_result = b""  #: the pickle of its value, if that came inline
     _is_argument = False
+    _is_large = False  #: its value has to be downloaded
     _refusal: BaseException | None = None  #: why its call could not be submitted
     _direct: Any = None  #: the `Handle` of a call that skips the log (direct/direct_job.py)
 
@@ -252,7 +256,9 @@ class TaskFuture(Future[R], FutureArgument):
         With `original` it raises what the function raised, as executors do, and not JobFailed. With `download`, a large
         value that may never be wanted stays on the cluster until `result` is called.
         """
-        self._job, self.index, self.host, self.attempt = job, result.task, result.host, result.attempt
+        self._job, self.host, self.attempt = job, result.host, result.attempt
+        if self._direct is None:  # The task would be a pilot.
+            self.index = result.task
         if self.done():
             return
         payload = result.result
@@ -267,6 +273,11 @@ class TaskFuture(Future[R], FutureArgument):
     def fail(self, error: BaseException) -> None:
         """Completes the future with an error, unless it was cancelled or is done."""
         self._complete(self.set_exception, error)
+
+    def _result_once(self, timeout_s: float | None) -> Any:
+        """Returns what `result` does, but keeps no value that it has to download."""
+        value = super().result(timeout_s)
+        return value.get(timeout_s, keeps=False) if isinstance(value, _RemoteValue) else value
 
     def _as_argument(self) -> Nested:
         """Returns what stands for this future in the pickle of another call, and marks it as an argument.
@@ -306,6 +317,7 @@ class TaskFuture(Future[R], FutureArgument):
 
     def _leave_remote(self, result: TaskResult, download: Download, original: bool) -> None:
         """Completes the future without downloading its value. `result` downloads it when it is called."""
+        self._is_large = result.result is not None and bool(result.result.digest)
         self._complete(self.set_result, _RemoteValue(self._job, result, download, original=original))
 
     def _arrived(self, result: TaskResult, original: bool, data: Data | None) -> None:
@@ -367,15 +379,20 @@ class TaskReference(FutureArgument, ItemOfJob):
     It has those members of a `TaskFuture` that a submission looks at.
     """
 
-    def __init__(self, job: int, index: int, key: int, pending: PendingFutures, modules: frozenset[str]) -> None:
-        self._job = job
+    def __init__(self, handle: TaskSequence[Any], index: int, key: int) -> None:
+        self._handle = handle
+        self._job = handle.id
         self.index = index
         self._key = key
-        self._pending = pending
-        self._modules = modules
+        self._pending = handle._core.job_futures
+        self._modules = handle._modules
 
     def _as_argument(self) -> Nested:
         return _placeholder(_value_of(self), (self,), self._modules)
+
+    def _as_future(self) -> TaskFuture:
+        """Returns the future of the task, for a call with `durable=False`, whose program has to fetch the value."""
+        return self._handle._future(self._handle._watched(), self.index)
 
     def _await_task(self) -> None:
         """Returns at once, since the cluster has the task."""
@@ -385,7 +402,7 @@ class TaskReference(FutureArgument, ItemOfJob):
         return False
 
     def __eq__(self, other: object) -> bool:
-        return type(other) is TaskReference and vars(self) == vars(other)
+        return type(other) is TaskReference and {**vars(self), "_handle": None} == {**vars(other), "_handle": None}
 
     def __hash__(self) -> int:
         return hash((self._job, self.index))
@@ -394,7 +411,7 @@ class TaskReference(FutureArgument, ItemOfJob):
         return f"task {self._job}.{self.index}"
 
 
-def values_of(tasks: Sequence[TaskReference], modules: frozenset[str]) -> Nested:
+def values_of(tasks: Sequence[TaskFuture | TaskReference], modules: frozenset[str]) -> Nested:
     """Returns what stands in the pickle of a call for the list of the values of these tasks."""
     return _placeholder([_value_of(task) for task in tasks], tasks, modules)
 
@@ -479,8 +496,6 @@ class JobTaskFuture(TaskFuture[R]):
     Its value is neither downloaded nor unpickled before `result` is called, and never goes into another call from here.
     """
 
-    _is_large = False  #: its value has to be downloaded
-
     def __init__(
         self,
         core: ResultFetcher,
@@ -500,7 +515,7 @@ class JobTaskFuture(TaskFuture[R]):
             return
         if result.state == "succeeded":
             self.host, self.attempt = result.host, result.attempt
-            self._is_large = result.result is not None and bool(result.result.digest)
+            self._small_result = result.result.inline if result.result is not None else b""
             self._leave_remote(result, self._core.download, original=False)
         else:
             self.settle(self._job, result, self._core.with_data, original=False)
