@@ -24,11 +24,11 @@ from depalma.client.client import Client
 from depalma.client.core import DEADLINE_S, PATIENCE_S, core_of
 from depalma.client.executors.async_futures import AsyncTaskFuture
 from depalma.client.executors.executor import Executor
-from depalma.client.executors.futures import JobTaskFuture, LoneFuture, PendingFutures
+from depalma.client.executors.futures import LoneFuture, PendingFutures, TaskFuture
 from depalma.client.functions import Function
 from depalma.client.http.late_response import inner_response
 from depalma.client.http.transport import Exchange, Request, Response, SendTo, Wait
-from depalma.client.jobs import calls
+from depalma.client.jobs import calls, direct_maps
 from depalma.client.jobs import changes as job_changes
 from depalma.client.jobs.handles import TaskOutcome
 from depalma.client.jobs.named_jobs import find_job, find_steps
@@ -60,7 +60,7 @@ from depalma.model.protocols.http_headers import LATE_TYPE
 from depalma.model.protocols.results import TaskResult
 from depalma.model.submission.reuse import ReuseForecast
 from depalma.model.task_states import CUT_SHORT_STATES
-from depalma.shipping.pickling import Nested
+from depalma.shipping.pickling import FutureArgument, Nested
 from depalma.shipping.results import Data
 
 if TYPE_CHECKING:
@@ -134,7 +134,10 @@ class AsyncClient(
 
         Calls in quick succession are sent together in the background, as by `Client.submit`; `flush` waits for that.
         """
+        skips_log = option_checks.takes_out_durable(fn, kwargs)
         option_checks.of_call(fn, kwargs)
+        if skips_log:
+            return _FutureOnDemand((await _ready(self._sync._direct(), fn)).call(fn, args, kwargs))
         prepared = specs.function_job(fn, [(args, kwargs)], options={})
         future = LoneFuture(self._core, self._core.cancel_soon)
         await asyncio.sleep(0)  # a burst may wait for nothing else, and must not starve the loop
@@ -184,6 +187,10 @@ class AsyncClient(
         **options: Unpack[specs.FunctionOptions],
     ) -> AsyncJobHandle:
         """Runs `fn(item)` for each item: one job, one task an item. See `Client.map`."""
+        if options.get("durable") is False:
+            executor, fn = direct_maps.for_map(self._core, fn, by_reference, options)
+            futures = (await _ready(executor, fn)).call_each(fn, (items, *more), strict=strict)
+            return AsyncDirectMap(executor, futures)  # type: ignore[return-value]
         calls = functions.one_call_each(items, *more, strict=strict)
         return await self._start(specs.function_job(fn, calls, by_reference=by_reference, is_map=True, options=options))
 
@@ -564,7 +571,6 @@ class _FutureOnDemand(AsyncTaskFuture):
     So a value that only goes into another call is not downloaded.
     """
 
-    _future: JobTaskFuture
     _is_wanted = False
     _download: asyncio.Future[Any] | None = None
 
@@ -595,7 +601,7 @@ class _FutureOnDemand(AsyncTaskFuture):
         else:
             self._take(self._future)
 
-    def _take(self, source: JobTaskFuture | asyncio.Future[Any]) -> None:
+    def _take(self, source: TaskFuture | asyncio.Future[Any]) -> None:
         with contextlib.suppress(asyncio.InvalidStateError):  # It was cancelled during the download.
             try:
                 value = source.result()
@@ -707,6 +713,85 @@ class AsyncJobHandle(TaskSequence[AsyncTaskFuture], AsyncCaller):
                     await waiter
             finally:
                 self._waiters.discard(waiter)
+
+
+class AsyncDirectMap(direct_maps.CallSequence[AsyncTaskFuture]):
+    """A map with `durable=False`; see `DirectMap`. Its futures are those of asyncio."""
+
+    def __init__(self, executor: direct_maps.ClientCalls, calls: list[direct_maps.CallFuture]) -> None:
+        super().__init__(executor, calls)
+        self._on_loop: dict[int, _FutureOnDemand] = {}  #: by index
+
+    def __getitem__(self, position: Any) -> Any:
+        if isinstance(position, slice):
+            return [self[call.index] for call in self._calls[position]]
+        call = self._calls[position]
+        known = self._on_loop.get(call.index)
+        if known is None or known.get_loop() is not asyncio.get_running_loop():
+            known = self._on_loop[call.index] = _FutureOnDemand(call)
+        return known
+
+    async def results(self, *, return_errors: bool = False) -> AsyncIterator[Any]:
+        """Yields the values in order. Errors: see `JobHandle.results`."""
+        for call in self._calls:
+            if not call.done():
+                await _ends_of([call]).get()
+            outcome = partial(direct_maps.outcome_of, call, None, return_errors)
+            yield await _in_thread(outcome) if call._is_large else outcome()
+
+    async def as_completed(self) -> AsyncIterator[_EndedCall]:
+        """Yields the calls as they end, failed ones too."""
+        ends = _ends_of(self._calls)
+        for _ in self._calls:
+            yield _EndedCall(await ends.get())
+
+    async def wait(self, timeout: float | None = None) -> AsyncDirectMap:
+        """Returns this map when all its calls have ended. Errors: TimeoutError."""
+        async with asyncio.timeout(timeout):
+            async for _ in self.as_completed():
+                pass
+        return self
+
+    async def cancel(self) -> bool:
+        """As `DirectMap.cancel`."""
+        return self._cancel()
+
+
+class _EndedCall(FutureArgument):
+    """A call with `durable=False` that has ended, in the form of an `AsyncTaskHandle`."""
+
+    def __init__(self, call: direct_maps.CallFuture) -> None:
+        self._call = call
+        self.index, self.state, self.host = call.index, call.state, call.host
+
+    async def error(self) -> BaseException | None:
+        return self._call.error
+
+    async def result(self) -> Any:
+        return await _in_thread(direct_maps.outcome_of, self._call, None, False)
+
+    def _as_argument(self) -> Nested:
+        return self._call._as_argument()
+
+
+def _ends_of(calls: Iterable[direct_maps.CallFuture]) -> asyncio.Queue[direct_maps.CallFuture]:
+    """Returns a queue into which each of the calls is put when it has ended."""
+    loop, ends = asyncio.get_running_loop(), asyncio.Queue[direct_maps.CallFuture]()
+
+    def put(call: Any) -> None:
+        with contextlib.suppress(RuntimeError):  # The loop is closed.
+            loop.call_soon_threadsafe(ends.put_nowait, call)
+
+    for call in calls:
+        call.add_done_callback(put)
+    return ends
+
+
+async def _ready(executor: direct_maps.ClientCalls, fn: Function) -> direct_maps.ClientCalls:
+    """Returns an executor whose project is uploaded, which happens in a thread."""
+    if executor._prepared is None or executor._prepared.attached is not None:
+        await _in_thread(executor._prepare, fn)
+    return executor
 
 
 def _wake(waiter: asyncio.Future[None]) -> None:
