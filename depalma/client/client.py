@@ -16,7 +16,7 @@ from depalma.client.executors.executor import Executor, ExecutorOptions
 from depalma.client.executors.futures import LoneFuture, TaskFuture
 from depalma.client.functions import Function
 from depalma.client.http.transport import Request, Response
-from depalma.client.jobs import calls
+from depalma.client.jobs import calls, direct_maps
 from depalma.client.jobs import changes as job_changes
 from depalma.client.jobs.handles import JobHandle
 from depalma.client.jobs.named_jobs import find_job, find_steps
@@ -97,6 +97,7 @@ class Client(
         super().__init__(lifetime.registered(core))
         self.chosen_by = chosen.origin
         self.endpoints = self._core.endpoints
+        self._direct_calls: direct_maps.ClientCalls | None = None
         _clients.add(self)
 
     # ------------------------------------------------------------ work
@@ -115,8 +116,14 @@ class Client(
 
         It returns when the cluster has the job, except in a tight loop: those calls are sent together in the
         background, and `future.job_id` or `flush` waits for that.
+
+        All keywords go to the function, except `durable=False` if its signature has no room for that. The call then
+        skips the log, and ends with this program.
         """
+        skips_log = option_checks.takes_out_durable(fn, kwargs)
         option_checks.of_call(fn, kwargs)
+        if skips_log:
+            return self._direct().call(fn, args, kwargs)
         prepared = self._core.with_project(specs.function_job(fn, [(args, kwargs)], options={}), in_loop=True)
         future = LoneFuture(self._core, self._core.cancel_soon)
         self._core.single_calls.submit(prepared, future, at_once=lifetime.ending or self._core.closed)
@@ -156,7 +163,14 @@ class Client(
         `more` iterables give further arguments, as in the built-in `map`. Unequal lengths are a ValueError, unless
         `strict=False` lets the shortest end the map. If an iterable is a job, each task waits only for its own source.
         `by_reference`: the function is looked up by name in the synced code instead of being sent.
+
+        With `durable=False` the calls are no tasks, and the handle has only its futures, `results`, `as_completed`,
+        `wait`, `cancel`, `state` and `id`.
         """
+        if options.get("durable") is False:
+            executor, fn = direct_maps.for_map(self._core, fn, by_reference, options)
+            futures = executor.call_each(fn, (items, *more), strict=strict)
+            return direct_maps.DirectMap(executor, futures)  # type: ignore[return-value]
         calls = functions.one_call_each(items, *more, strict=strict)
         return self._start(
             specs.function_job(fn, calls, by_reference=by_reference, is_map=True, options=options), watch=True
@@ -219,6 +233,12 @@ class Client(
     def steps(self, graph: str) -> dict[str, JobHandle]:
         """Returns by step the jobs of your newest graph of a name, or of anybody's `"graph:42"`. Errors: Rejected."""
         return {step: JobHandle(self, job) for step, job in self._run(find_steps(graph)).items()}
+
+    def _direct(self) -> direct_maps.ClientCalls:
+        """Returns the executor that all calls of `submit` with `durable=False` share, and so its job and workers."""
+        if self._direct_calls is None or self._direct_calls.is_cancelled:
+            self._direct_calls = direct_maps.ClientCalls(self._core, name="calls")
+        return self._direct_calls
 
     def _start(self, prepared: specs.PreparedJob, *, watch: bool) -> JobHandle:
         """Submits a job and returns its handle.

@@ -1,10 +1,11 @@
-"""The joblib backend `depalma`: each `Parallel` is one job, each batch of its calls one task."""
+"""The joblib backend `depalma`: each `Parallel` is one executor, whose calls are its batches and skip the log."""
 
 from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import Any, Unpack
 from weakref import WeakKeyDictionary
 
@@ -18,7 +19,8 @@ from depalma.client.executors.executor import Executor, ExecutorOptions
 from depalma.client.functions import BatchInitializer
 from depalma.client.methods.hosts import HostMethods
 from depalma.client.process import lifetime
-from depalma.client.submission import specs
+from depalma.client.process.background import ThreadPool
+from depalma.client.submission import option_checks, specs
 from depalma.client.submission.specs import FunctionOptions, PreparedJob
 from depalma.common import own_variables
 from depalma.model.jobs import OPTIONS
@@ -88,6 +90,8 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         self._worker_defaults: ExecutorOptions = {"initializer": initializer, "initargs": tuple(initargs)}
         self._in_scratch = in_scratch
         self._options: FunctionOptions = specs.with_absolute_paths(options)
+        self._is_durable = option_checks.is_durable_for_library(self._options)
+        self._downloads = ThreadPool(4, "depalma-batches")
         #: By `Parallel`. Several use one backend at a time when they return generators.
         self._executors: dict[Any, _BatchExecutor] = {}
         # joblib takes calls ahead of sending them, so no program can change their arrays while a `Parallel` runs.
@@ -122,7 +126,7 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
     stop_call = start_call
 
     def submit(self, func: Callable[[], Any], callback: Any) -> Future[Any]:
-        """Submits one batch of joblib's calls as a task. An error is put into the future, and not raised."""
+        """Submits one batch of joblib's calls as one call. An error is put into the future, and not raised."""
         future: Future[Any]
         before = steady_arrays.set(self._arrays)
         try:
@@ -132,10 +136,23 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
             future.set_exception(error)
         finally:
             steady_arrays.reset(before)
-        future.add_done_callback(callback)
+        future.add_done_callback(functools.partial(self._pass_on, callback))
         return future
 
     apply_async = submit  # its name before joblib 1.5
+
+    def _pass_on(self, callback: Callable[[Future[Any]], None], future: Future[Any]) -> None:
+        """Gives joblib a batch that has ended. A large result is downloaded first, since joblib takes one at a time."""
+
+        def download() -> None:
+            with suppress(Exception):  # joblib asks again, and raises the error where the program sees it.
+                future.result()
+            callback(future)
+
+        if getattr(future, "_is_large", False):
+            self._downloads.submit(download)
+        else:
+            callback(future)
 
     def retrieve_result_callback(self, future: Future[Any]) -> Any:
         """Returns the results of a batch, or raises what one of its calls raised."""
@@ -171,7 +188,7 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         """Returns the executor of a `Parallel`, which is made at its first batch with `n_jobs` as its limit."""
         if parallel not in self._executors:
             options: ExecutorOptions = {"name": "joblib", **self._options, **self._worker_options.get(parallel, {})}
-            options["in_scratch"] = self._in_scratch
+            options["in_scratch"], options["durable"] = self._in_scratch, self._is_durable
             if parallel.n_jobs != -1:
                 n_jobs = self.effective_n_jobs(parallel.n_jobs)
                 options["max_running"] = min(n_jobs, options.get("max_running") or n_jobs)

@@ -7,7 +7,11 @@ Dask's own `Client` changes that default too, as long as it lives. A method that
 from __future__ import annotations
 
 import sys
+from functools import cache
+from typing import Any
 from weakref import WeakSet
+
+from depalma.common.after_import import after_import
 
 _METHOD = "dataframe.shuffle.method"  #: Bags follow it too.
 _open: WeakSet[object] = WeakSet()
@@ -15,11 +19,22 @@ _is_changed = False
 
 
 def begin(executor: object) -> None:
-    """Changes the default if Dask is imported. Dask reads it when it groups a bag, and when it computes a frame."""
-    global _is_changed
+    """Changes the default, now or when Dask is imported. Dask reads it when it groups a bag or computes a frame."""
     _open.add(executor)
-    config = sys.modules.get("dask.config")
-    if config is not None and config.get(_METHOD, None) is None:
+    if "dask.config" in sys.modules:
+        after_import("dask.config", _change)
+    else:
+        _await_dask()
+
+
+@cache
+def _await_dask() -> None:
+    after_import("dask.config", _change)
+
+
+def _change(config: Any) -> None:
+    global _is_changed
+    if _open and config.get(_METHOD, None) is None:
         config.set({_METHOD: "tasks"})
         _is_changed = True
 

@@ -147,7 +147,7 @@ class TaskSequence(JobHandleMethods, FutureArgument, Sequence[F]):
         to the task, so that a global that holds a job keeps its version from call to call.
         """
         key = (self.id << 32) + index - self._first if place is None else -1 - place
-        return TaskReference(self.id, index, key, self._core.job_futures, self._modules)
+        return TaskReference(self, index, key)
 
     def _refuse_command(self) -> None:
         if self._kind == "command":

@@ -1,0 +1,86 @@
+"""Computes a graph of Dask through an executor, whose hosts keep the intermediate results.
+
+Dask's own local scheduler decides the order, bounds the tasks under way, and calls the callbacks. It is given each
+task's future in place of the value. So it passes futures to the next tasks, and drops each when no task needs it.
+"""
+
+from __future__ import annotations
+
+from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from dask import config, local
+from dask.callbacks import Callback, normalize_callback, unpack_callbacks
+from dask.core import flatten
+from dask.task_spec import Alias
+
+from depalma.client.executors.futures import MapFuture
+
+if TYPE_CHECKING:
+    from depalma.client.executors.executor import Executor
+
+_DOWNLOADS_AT_ONCE = 4
+
+
+class _KeyFuture(MapFuture):
+    """The future of one key of a graph. Its value is downloaded and unpickled only if that key is asked for."""
+
+    _is_argument = True
+
+
+def compute(executor: Executor, graph: Any, keys: Any, **options: Any) -> Any:
+    """Returns the values of the keys, nested as these are. Errors: that of the first task that fails."""
+    if _looks_at_values(options):
+        return local.get_async(executor.submit, executor._max_workers, graph, keys, **options)
+    unfinished: set[_KeyFuture] = set()
+    wanted = list(dict.fromkeys(flatten(keys))) if isinstance(keys, list) else [keys]
+    options |= {"chunksize": 1, "loads": _checked}
+    try:
+        held = local.get_async(partial(_submit, executor, unfinished), executor._max_workers, graph, wanted, **options)
+    finally:
+        for future in unfinished.copy():
+            future.cancel()
+    if len(held) == 1:
+        return local.nested_get(keys, {wanted[0]: _value(held[0])})
+    with ThreadPoolExecutor(_DOWNLOADS_AT_ONCE) as downloads:
+        return local.nested_get(keys, dict(zip(wanted, downloads.map(_value, held), strict=True)))
+
+
+def _looks_at_values(options: dict[str, Any]) -> bool:
+    """Returns whether the program has asked Dask for something that needs each task's value here."""
+    callbacks = options.get("callbacks")
+    posttasks = unpack_callbacks([*map(normalize_callback, Callback.active if callbacks is None else callbacks)])[3]
+    cache, reruns = (options.get(name, config.get(name, None)) for name in ("cache", "rerun_exceptions_locally"))
+    return bool(posttasks or reruns) or cache is not None
+
+
+def _submit(executor: Executor, unfinished: set[_KeyFuture], _: object, batch: list[Any]) -> Future[Any]:
+    """Submits the one task of a batch. Returns a future of what Dask's function for batches would return."""
+    [(key, (task, sources), *_)] = batch
+    answer: Future[Any] = Future()
+
+    def note_end(future: Any) -> None:
+        unfinished.discard(future)
+        answer.set_result([(key, future, False)])
+
+    if isinstance(task, Alias):
+        answer.set_result([(key, task(sources), False)])
+        return answer
+    future = _KeyFuture(executor._job.cancel_task)
+    unfinished.add(future)
+    executor._add(future, executor._callee(task), (sources,), {})
+    executor._finish_if_late()
+    future.add_done_callback(note_end)
+    return answer
+
+
+def _checked(held: Any) -> tuple[Any, None]:
+    """Raises the error of a task that has ended. Otherwise returns what Dask is to keep of it, and no worker's id."""
+    if isinstance(held, _KeyFuture) and held.result()[0].state != "succeeded":
+        held.take(None)
+    return held, None
+
+
+def _value(held: Any) -> Any:
+    return held.take(None) if isinstance(held, _KeyFuture) else held
