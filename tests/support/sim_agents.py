@@ -498,6 +498,7 @@ class SimAgent:
             | protocol.ToEnvironments
             | protocol.AskMember
             | protocol.GangIdle
+            | protocol.GiveWay
             | protocol.RendezvousStep
             | protocol.Question
             | protocol.ToStream,

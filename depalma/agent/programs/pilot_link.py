@@ -82,9 +82,9 @@ class PilotLink:
             if not isinstance(place, bytes):
                 large[str(key)] = values[key]
         body = marshal.dumps((call.data, pickle.dumps(table, 5) if table else b"", list(large)))
-        key = self.worker.worker_key
         # A value in memory would count against the limit of the worker that has made it. A fork cannot hand one over.
-        room_bytes = 0 if key.isolated or self.attempt.job.spec.memory_bytes else room_bytes
+        if self.worker.worker_key.isolated or self.attempt.job.spec.memory_bytes:
+            room_bytes = 0
         is_short = len(body) <= CALL_INLINE_BYTES
         message = marshal.dumps(tuple(PilotCall(body if is_short else b"", room_bytes, self.sends_output)))
         if is_short and not large:
@@ -100,7 +100,7 @@ class PilotLink:
                 for opener in batch:
                     descriptors.append(opener())
                     opened.callback(os.close, descriptors[-1])
-                socket.send_fds(self.sock, [marshal.dumps(None) if openers else message], descriptors)  # type: ignore[arg-type]
+                socket.send_fds(self.sock, [marshal.dumps(None) if openers else message], descriptors)
 
     def receive(self, runner: Runner, values: HostValues) -> tuple[CallAnswer, TaskResult, Value | None] | None:
         """Reads the answer to the running call, with its value if it has one; None when the worker has become ready.

@@ -99,7 +99,7 @@ class Programs(AttemptListener):
             admission.until_s = boottime() + admission.for_s
 
     async def sampled(self, running: list[Running]) -> None:
-        """Drops the programs that the leader has not heard for too long."""
+        """Drops the programs that the leader has not heard for too long, and shows the others that this host lives."""
         if self._admissions:
             self._values.measure()
         for name, admission in list(self._admissions.items()):
@@ -107,6 +107,8 @@ class Programs(AttemptListener):
                 del self._admissions[name]
                 if admission.connection is not None:
                     admission.connection.close()
+            elif admission.connection is not None:
+                admission.connection.send(wire.Returned(()))  # a sign of life
 
     def forget_all(self) -> None:
         """Ends all connections: every process was killed, or is about to be."""

@@ -20,8 +20,9 @@ from depalma.model.protocols import direct_calls as wire
 from depalma.model.protocols.results import TaskResult
 from depalma.shipping.results import Data
 
-#: A host that says nothing for so long, although the log has the end of one of its pilots, is given up.
-SILENT_S = 3.0
+#: A silent host is given up after the first time if the log has the end of one of its pilots, and after the second if
+#: it has none. While its pilots live, their leases decide.
+SILENT_S, UNUSED_SILENT_S = 3.0, 15.0
 #: Calls that were sent ahead come back if no call has ended on their host for so long.
 STALLED_S = 0.25
 #: How often a call is tried whose pilots end in good order, but without its answer.
@@ -117,7 +118,8 @@ class Plan:
                     self._recall(station.link, list(station.sent)[len(station.pilots) :])
         for link in list(links):
             ends_s = [pilot.ended_s for pilot in link.pilots if pilot.ended_s is not None]
-            if ends_s and self.now > max(min(ends_s), link.heard_s) + SILENT_S:
+            is_unused = not link.pilots and self.now > link.heard_s + UNUSED_SILENT_S
+            if is_unused or (ends_s and self.now > max(min(ends_s), link.heard_s) + SILENT_S):
                 self.lose(link)
             elif link.freed:
                 self.changed[link] = None
@@ -125,7 +127,7 @@ class Plan:
     def doubted(self) -> list[AttemptRef]:
         """Returns the pilots of which the leader has to say whether they have moved, since no host may say it."""
         unended = (pilot for pilot in self.pilots.values() if pilot.ended_s is None)
-        return [pilot.ref for pilot in unended if pilot.is_gone or self.now > pilot.station.link.heard_s + 1.0]
+        return [pilot.ref for pilot in unended if pilot.is_gone or self.now > pilot.station.link.heard_s + 1.5]
 
     # ------------------------------------------------------------ calls
 

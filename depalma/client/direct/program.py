@@ -91,7 +91,7 @@ class Program:
             self.post(Posted(partial(self.plan.locate, call, answer), answer.set_exception))
             place, secret = answer.result(None if deadline_s is None else deadline_s - time.monotonic())
             if isinstance(place, tuple):
-                place = error_of(*place, place[1].result.inline if place[1].result else None)
+                place = error_of(place[0], place[1], place[1].result.inline if place[1].result else None)
             if isinstance(place, BaseException):
                 raise JobLost(f"the value was lost with its host, and cannot be computed again: {place}") from place
             if isinstance(place, Link):
@@ -178,8 +178,11 @@ class Program:
                     refuse(DepalmaError(_CLOSED))
 
     def _close_sockets(self) -> None:
-        for each in (*self._sockets.values(), self._waking, self._woken, self._selector):
-            each.close()
+        for connection in self._sockets.values():
+            connection.close()
+        self._waking.close()
+        self._woken.close()
+        self._selector.close()
 
     def _exchange(self, link: Link, mask: int) -> None:
         if mask & selectors.EVENT_WRITE:
