@@ -13,49 +13,46 @@ import socket
 import threading
 from collections.abc import Coroutine
 from concurrent.futures import CancelledError
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import quote
 
+from depalma.client.http.connections import ConnectionPool
+from depalma.client.process.background import start_thread
+from depalma.client.sessions.resuming import ExecNotStarted, connected
+from depalma.common.streams import tcp
+from depalma.common.streams.channels import Channels
+from depalma.common.streams.stream import Stream
 from depalma.model.api.views import ExecGranted
-from depalma.model.protocols.streams import MAX_PATIENCE_S
-
-if TYPE_CHECKING:
-    from depalma.client.http.connections import ConnectionPool
-    from depalma.common.streams.channels import Channels
-    from depalma.common.streams.stream import Stream
+from depalma.model.protocols.streams import COMMAND_PATIENCE_S
 
 _CLOSED = "the client is closed"
 
 
 class Relay:
-    """A program's way to its hosts through the leader. Its thread starts, and imports aiohttp, at the first use."""
+    """A program's way to its hosts through the leader. It runs in a thread of its own until `close`."""
 
     def __init__(self, connections: ConnectionPool, program: str) -> None:
         self._connections = connections
         self._program = program
         self._lock = threading.Lock()
-        self._is_closed = False
-        self._thread: threading.Thread | None = None
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
-        # The rest belongs to the thread.
+        self._loop = self._runner.get_loop()
         self._closing = asyncio.Event()
         self._tunnels: dict[str, Channels] = {}  #: by host
         self._tasks: set[asyncio.Task[None]] = set()
+        self._thread = start_thread(self._run, "depalma-relay")
+        self._is_closed = self._thread is None
 
     def connect(self, host: str, timeout_s: float) -> socket.socket:
         """Returns a blocking socket that is connected to the port of the host's agent. Any thread may call it.
 
-        The socket ends when the host is lost, the program's admission there runs out, or the token is revoked.
-        Errors: OSError.
+        The socket ends when the host is lost, the program's admission there runs out, the token is revoked, or no
+        leader is reached for COMMAND_PATIENCE_S. Errors: OSError.
         """
         with self._lock:
             if self._is_closed:
                 raise ConnectionError(_CLOSED)
-            loop = self._runner.get_loop()
-            if self._thread is None:
-                self._thread = threading.Thread(target=self._run, name="depalma-relay", daemon=True)
-                self._thread.start()
-            opening = asyncio.run_coroutine_threadsafe(self._open(host, timeout_s), loop)
+            opening = asyncio.run_coroutine_threadsafe(self._open(host, timeout_s), self._loop)
         try:
             return opening.result()
         except CancelledError:
@@ -66,11 +63,12 @@ class Relay:
     def close(self) -> None:
         """Ends all connections, at the hosts too, and then the thread."""
         with self._lock:
-            if self._thread is not None and not self._is_closed:
-                self._runner.get_loop().call_soon_threadsafe(self._closing.set)
+            if not self._is_closed:
+                self._loop.call_soon_threadsafe(self._closing.set)
             self._is_closed = True
         if self._thread is not None:
             self._thread.join()
+        self._loop.close()
 
     def _run(self) -> None:
         with self._runner:
@@ -91,10 +89,6 @@ class Relay:
 
     async def _open(self, host: str, timeout_s: float) -> socket.socket:
         """Opens a channel to the host, in a new stream if need be, and returns a socket that is joined to it."""
-        from depalma.common.streams import tcp
-        from depalma.common.streams.channels import Channels
-        from depalma.common.streams.stream import Stream
-
         if host not in self._tunnels or self._tunnels[host].retired.is_set():
             stream = Stream()
             self._tunnels[host] = Channels(stream)
@@ -113,13 +107,12 @@ class Relay:
 
     async def _hold(self, host: str, stream: Stream, channels: Channels) -> None:
         """Keeps a stream connected to whichever master leads, and breaks its channels when it is over."""
-        from depalma.client.sessions.resuming import ExecNotStarted, connected
-
         key = secrets.token_hex(16)
         path = f"/v1/pilots/{quote(self._program, safe='')}/streams/{key}?host={quote(host)}"
+        granted = ExecGranted(key, "", 0, host, path)
         try:
             with contextlib.suppress(ExecNotStarted):  # The channels get the reason.
-                async with connected(self._connections, ExecGranted(key, "", 0, host, path), stream, MAX_PATIENCE_S):
+                async with connected(self._connections, granted, stream, COMMAND_PATIENCE_S):
                     await stream.over.wait()
                     channels.ended()
         finally:

@@ -12,6 +12,7 @@ from depalma.common.streams.channels import CHUNK_BYTES, Channel, ChannelError
 
 #: The value of SO_LINGER with which closing a socket resets its connection.
 _RESET = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
+_TCP = socket.AF_INET, socket.AF_INET6
 
 
 async def join(connection: socket.socket, channel: Channel) -> None:
@@ -21,7 +22,7 @@ async def join(connection: socket.socket, channel: Channel) -> None:
     """
     is_complete = False
     try:
-        if connection.family in (socket.AF_INET, socket.AF_INET6):
+        if connection.family in _TCP:
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         async with asyncio.TaskGroup() as group:
             outward = group.create_task(_to_channel(connection, channel))
@@ -45,6 +46,8 @@ def reset_on_close(connection: socket.socket) -> None:
     """Makes closing the socket send a TCP reset, so that the peer sees an error instead of the end of the data."""
     with contextlib.suppress(OSError):  # It is broken already.
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+        if connection.family not in _TCP:  # A socket pair has no reset, and a forked child may hold it open.
+            connection.shutdown(socket.SHUT_RDWR)
 
 
 # Both directions return whether they delivered everything. A failed write does not raise, because the other direction

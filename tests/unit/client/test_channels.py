@@ -114,7 +114,7 @@ async def test_joined_sockets_keep_the_order_of_bytes_that_pass_at_once_or_wait(
         return bytes(whole)
 
     with sender, receiver:
-        joins = map(tcp.join, (near, far), await ends.open("web"))
+        joins = map(tcp.join, (near, far), await ends.open("web"), strict=True)
         whole, *_ = await asyncio.wait_for(asyncio.gather(read(), write(), *joins), 60)
     assert whole == b"".join(pieces)
     assert ends.channels.by_number == {}
