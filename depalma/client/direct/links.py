@@ -2,15 +2,25 @@
 
 from __future__ import annotations
 
+import socket
 import ssl
+import threading
+import time
 from contextlib import closing
+from typing import TYPE_CHECKING
 
+from depalma.client.http import sockets
 from depalma.client.http.connections import ConnectionPool, HttpConnection
+from depalma.client.http.pipeline import HIDDEN_S
 from depalma.client.http.transport import ATTEMPT_S
 from depalma.common.files.buffers import new_buffer
 from depalma.model.protocols import direct_calls as wire
 from depalma.model.protocols.blobs import Introduction
+from depalma.model.protocols.streams import COMMAND_PATIENCE_S
 from depalma.shipping.results import Data
+
+if TYPE_CHECKING:
+    from depalma.client.direct.relay import Relay
 
 #: A transfer that moves no byte for this long is given up.
 _STANDSTILL_S = 20.0
@@ -69,15 +79,44 @@ class Links:
     def __init__(self, connections: ConnectionPool, program: str) -> None:
         self._connections = connections
         self._program = program
+        self._lock = threading.Lock()
+        self._is_closed = False
+        self._relay: Relay | None = None
+        self.relayed: set[str] = set()  #: the hosts that are reached through the leader, until `open` tries anew
 
-    def _connect(self, host: Introduction) -> HttpConnection:
+    def _connect(self, host: Introduction, *, is_first: bool = False) -> HttpConnection:
+        """Connects directly, or else through the leader. Behind a proxy or a firewall it does not try directly."""
+        pool, is_silent = self._connections, False
         connection = HttpConnection.to_host(host.url, host.certificate, timeout_s=ATTEMPT_S)
-        connection.connect().settimeout(_STANDSTILL_S)
+        is_hidden = pool.endpoints.is_proxied or time.monotonic() < pool.holders_hidden_until_s
+        if not (is_hidden or host.name in self.relayed):
+            try:
+                connection.connect_over(sockets.connect(*connection.address, ATTEMPT_S), _STANDSTILL_S)
+            except OSError as error:  # also another machine's certificate, at the same private address
+                is_silent = isinstance(error, TimeoutError)
+            else:
+                return connection
+        # The bytes stand still while the leader changes. The relay ends the connection if the host is lost.
+        connection.connect_over(self._through_leader(host.name), COMMAND_PATIENCE_S)
+        if is_first:
+            self.relayed.add(host.name)
+        if is_silent:  # Only now is it clear that the host has not just died.
+            pool.holders_hidden_until_s = time.monotonic() + HIDDEN_S
         return connection
+
+    def _through_leader(self, host: str) -> socket.socket:
+        from depalma.client.direct.relay import Relay  # Other programs do without asyncio and aiohttp.
+
+        with self._lock:
+            if self._is_closed:
+                raise ConnectionError("the client is closed")
+            relay = self._relay = self._relay or Relay(self._connections, self._program)
+        return relay.connect(host, _STANDSTILL_S)
 
     def open(self, host: Introduction) -> MessageSocket:
         """Returns the connection for messages."""
-        connection = self._connect(host)
+        self.relayed.discard(host.name)
+        connection = self._connect(host, is_first=True)
         try:
             return MessageSocket(connection, host.ticket)
         except BaseException:
@@ -104,6 +143,10 @@ class Links:
 
     def close(self) -> None:
         """Ends what the connections share."""
+        with self._lock:
+            self._is_closed = True
+        if self._relay is not None:
+            self._relay.close()
 
 
 def _authorised(ticket: str) -> dict[str, str]:

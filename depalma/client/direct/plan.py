@@ -117,7 +117,7 @@ class Plan:
                     self._recall(station.link, list(station.sent)[len(station.pilots) :])
         for link in list(links):
             ends_s = [pilot.ended_s for pilot in link.pilots if pilot.ended_s is not None]
-            if ends_s and self.now > max(min(ends_s), link.heard_s) + SILENT_S:
+            if ends_s and not link.is_relayed and self.now > max(min(ends_s), link.heard_s) + SILENT_S:
                 self.lose(link)
             elif link.freed:
                 self.changed[link] = None

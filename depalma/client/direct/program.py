@@ -244,7 +244,8 @@ class Program:
         except OSError as error:
             self.post(partial(self._not_connected, host.name, str(error)))
         else:
-            self.post(Posted(partial(self._connected, Link(host), connection), lambda _: connection.close()))
+            link = Link(host, is_relayed=host.name in self._links.relayed)
+            self.post(Posted(partial(self._connected, link, connection), lambda _: connection.close()))
 
     def _connected(self, link: Link, connection: MessageSocket) -> None:
         self._failed_tries.pop(link.host.name, None)

@@ -82,6 +82,7 @@ class Link:
 
     host: Introduction
     heard_s: float = 0.0
+    is_relayed: bool = False  #: It is silent while the leader changes, and ends by itself if its host is lost.
     is_lost: bool = False
     unsent: list[ToHost] = field(default_factory=list)
     freed: list[int] = field(default_factory=list)  #: values that it is still to be told to free

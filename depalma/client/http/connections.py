@@ -45,7 +45,7 @@ class HttpConnection:
     def __init__(self, host: str, port: int, trust: Trust | None, timeout_s: float, prefix: str = "") -> None:
         self._prefix = prefix  #: the path below which a reverse proxy serves the API
         self.sock: socket.socket | None = None
-        self._address = host, port
+        self.address = host, port
         self._trust = trust
         self._pinned = ""  #: the only certificate that the other side may have (PEM), in place of `trust`
         self._timeout_s = timeout_s
@@ -95,12 +95,16 @@ class HttpConnection:
 
     def _connect(self) -> socket.socket:
         """Opens the socket, with TLS if the connection has a CA or a pinned certificate to verify the server by."""
-        sock = sockets.connect(*self._address, self._timeout_s)
+        return self.connect_over(sockets.connect(*self.address, self._timeout_s), self._timeout_s)
+
+    def connect_over(self, sock: socket.socket, timeout_s: float) -> socket.socket:
+        """Takes a connected socket over, and verifies the other side. It is closed if that fails."""
         try:
+            sock.settimeout(timeout_s)
             if self._trust is not None:
                 self._trust.refresh()
                 context = self._trust.context
-                sock = context.wrap_socket(sock, server_hostname=self._address[0] if context.check_hostname else None)
+                sock = context.wrap_socket(sock, server_hostname=self.address[0] if context.check_hostname else None)
             elif self._pinned:
                 sock = context_trusting(self._pinned).wrap_socket(sock)
         except BaseException:

@@ -22,7 +22,7 @@ from depalma.model.protocols.http_headers import USER_AGENT
 #: A machine that moves no byte for this long is given up.
 _STANDSTILL_S = ATTEMPT_S + POLL_S
 #: A firewall that hides one holder probably hides all. After a connection has timed out, none is tried for this long.
-_HIDDEN_S = 60.0
+HIDDEN_S = 60.0
 
 
 class PipelineBroken(DepalmaError):
@@ -97,7 +97,7 @@ class Pipeline:
                 self._in_step.release()
 
     def _connect(self, pool: Connections) -> HttpConnection:
-        """Opens a connection to the holder or master. After a holder has timed out, none is tried for `_HIDDEN_S`."""
+        """Opens a connection to the holder or master. After a holder has timed out, none is tried for `HIDDEN_S`."""
         holder, now_s = self._holder, time.monotonic()
         if holder.name and now_s < pool.holders_hidden_until_s:
             raise ConnectionError("holders could not be reached a moment ago")
@@ -110,6 +110,6 @@ class Pipeline:
             connection.connect().settimeout(_STANDSTILL_S)
         except TimeoutError:
             if holder.name:
-                pool.holders_hidden_until_s = now_s + _HIDDEN_S
+                pool.holders_hidden_until_s = now_s + HIDDEN_S
             raise
         return connection

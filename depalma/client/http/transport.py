@@ -168,6 +168,7 @@ class Endpoints:
         self.urls = tuple(url.rstrip("/") for url in urls)
         self._scheme = self.urls[0].partition("://")[0]
         self.leader = ""  #: the base URL that is asked first: the leader's own, or one that leads there
+        self.is_proxied = False  #: whether the last response has come through a reverse proxy
         self.seen = 0  #: version of the state, as last reported by a master
         self.logins = logins()
         self.user_agent = user_agent
@@ -182,6 +183,7 @@ class Endpoints:
         """Learns from a response of `url` who leads, the version of the state, and whether the token expires soon."""
         headers = answer.headers
         self._avoid_until.pop(url, None)
+        self.is_proxied = answer.is_proxied
         self._choose_leader(url, answer)
         if (expires := headers.get("depalma-token-expires")) and (warn := self.warn) is not None:
             self.warn = None
