@@ -119,7 +119,8 @@ class Plan:
         for link in list(links):
             ends_s = [pilot.ended_s for pilot in link.pilots if pilot.ended_s is not None]
             is_unused = not link.pilots and self.now > link.heard_s + UNUSED_SILENT_S
-            if is_unused or (ends_s and self.now > max(min(ends_s), link.heard_s) + SILENT_S):
+            is_overdue = ends_s and self.now > max(min(ends_s), link.heard_s) + SILENT_S
+            if (is_unused or is_overdue) and not link.is_relayed:
                 self.lose(link)
             elif link.freed:
                 self.changed[link] = None
