@@ -1,4 +1,4 @@
-"""The interpreter's own tests of `ProcessPoolExecutor`, with our executor in its place.
+"""The interpreter's own tests of `ProcessPoolExecutor`, with our executor in its place, durable and not.
 
 Every test of a process pool in `test.test_concurrent_futures` runs, unless LEFT_OUT says why not. (The rest of that
 package is about thread pools, or uses no executor.)
@@ -60,6 +60,11 @@ def _tests() -> Iterator[object]:
 TESTS = list(_tests())
 
 
+class DirectExecutor(Executor):
+    def __init__(self, *args, **options) -> None:
+        super().__init__(*args, durable=False, **options)
+
+
 @pytest.fixture(scope="module", autouse=True)
 def _cluster() -> Iterator[None]:
     slots = util.ExecutorMixin.worker_count
@@ -69,7 +74,6 @@ def _cluster() -> Iterator[None]:
         with pytest.MonkeyPatch.context() as patch:
             patch.setenv("DEPALMA_MASTERS", ",".join(cluster.masters))
             patch.setenv("DEPALMA_TOKEN_FILE", cluster.token_file)
-            patch.setattr(util.ProcessPoolSpawnMixin, "executor_type", Executor)
             yield
 
 
@@ -77,8 +81,10 @@ def test_they_are_found() -> None:
     assert len(TESTS) >= 25
 
 
+@pytest.mark.parametrize("durable", [True, False], ids=["durable", "direct"])
 @pytest.mark.parametrize(("case", "name"), TESTS)
-def test_of_the_interpreter(case: type[unittest.TestCase], name: str) -> None:
+def test_of_the_interpreter(case: type[unittest.TestCase], name: str, durable: bool, monkeypatch) -> None:
+    monkeypatch.setattr(util.ProcessPoolSpawnMixin, "executor_type", Executor if durable else DirectExecutor)
     result = unittest.TestResult()
     case(name).run(result)
     problems = [text for _, text in (*result.errors, *result.failures, *result.skipped)]

@@ -52,6 +52,7 @@ def option_needing_log(spec: JobSpec) -> str:
         "prune": spec.prune,
         "memory_max": spec.memory_max_bytes,
         "resume_on_timeout": spec.resume_on_timeout,
+        "task_start_within_s": spec.task_start_within_s,
         "after_each": any(one.each for one in spec.after),
         "restartable": not spec.restartable,
     }
