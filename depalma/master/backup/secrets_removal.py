@@ -95,7 +95,7 @@ def _cleared(name: object, value: Any) -> Any:
             return replace(value, names=())
         case tuple() if name == "values":
             return ()
-        case tuple() if name in ("argv", "warnings"):
+        case tuple() if name in ("argv", "warnings", "last_failures"):
             return value and (HIDDEN,)
         case Struct():
             return replace(value, **_cleared("", asdict(value)))

@@ -123,10 +123,12 @@ async def test_a_job_of_pilots_shows_its_calls_and_offers_no_way_to_repeat_them(
     assert view["calls"] == {"succeeded": 7, "failed": 1, "last_failures": ["KeyError: 1"]}
     assert not {"retry", "again", "again_task"} & set(view["actions"])
     assert [one["command"] for one in view["advice"]] == [f"depalmactl logs {job}.1"]
-    for method, path in (("GET", f"tasks/{job}.0/call"), ("POST", f"jobs/{job}/like"), ("POST", f"jobs/{job}/retry")):
-        async with bench.http.request(
-            method, f"{bench.url}/v1/{path}", json={} if method == "POST" else None
-        ) as answer:
+    for method, path, body in (
+        ("GET", f"tasks/{job}.0/call", None),
+        ("POST", f"jobs/{job}/like", {}),
+        ("POST", "jobs/retry", {"jobs": [job]}),
+    ):
+        async with bench.http.request(method, f"{bench.url}/v1/{path}", json=body) as answer:
             assert "only its program knows its calls" in await answer.text()
 
 

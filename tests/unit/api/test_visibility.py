@@ -37,6 +37,7 @@ from depalma.master.web.app import ROUTES
 from depalma.master.web.watchers import MAX_WATCHES
 from depalma.model import JobSpec, Payload, ProcessView
 from depalma.model.api.visibility import Audience
+from depalma.model.attempts.pilots import CallCounts
 from depalma.model.data.job_paths import SlurmScript
 from depalma.model.data.working_directory import DirectoryReport
 from depalma.model.jobs import merged_dependencies
@@ -91,7 +92,7 @@ class Scene:
         here = replace(spec.submit_directory, path=plant("submit directory", READERS), hosts=())
         script = SlurmScript(plant("script", READERS), plant("directory of the script", READERS))
         spec = replace(spec, submit_directory=here, slurm_script=script, mail_type=("all",), mail_user=())
-        own, spec = spec.each_file, replace(spec, each_file=None)
+        own, spec = spec.each_file, replace(spec, each_file=None, pilots_of="")
         # Some fields exclude each other, so it takes three specifications to use them all.
         command = replace(spec, function="", function_pickle=None, project=replace(spec.project, environment=None))
         call = replace(spec, kind="function", argv=(), stdin=None, image=None, entrypoint=None)
@@ -120,9 +121,18 @@ class Scene:
         self._fail("retried", replace(runnable, retries=1), error)
         self._fail("gang", replace(runnable, count=2, gang=2, retries=1, arguments=None, prune=""), error)
         self._fail("failed", runnable, error)
-        archived = self._fail("archived", runnable, error)
-        await self.master.archive.keep([archived])
-        apply(c.ForgetJobs((archived,), time.time()))
+        self._fail_call("failed call", plant("error", READERS))
+        archived = self._fail("archived", runnable, error), self._fail_call("archived call", plant("error", READERS))
+        await self.master.archive.keep(archived)
+        apply(c.ForgetJobs(archived, time.time()))
+
+    def _fail_call(self, situation: str, error: str) -> int:
+        spec = JobSpec(kind="function", function="m:f", open=True, user=self.spec.user, pilots_of=self.spec.pilots_of)
+        job = self._submit(situation, spec)
+        self.bench.assign(job, 0)
+        self.bench.finish(job, 0, calls=CallCounts(0, 1, (error,)))
+        self.master.apply(c.CloseJob("", job, time.time()))
+        return job
 
     def _submit(self, situation: str, spec: JobSpec) -> int:
         self.jobs[situation] = self.master.apply(c.SubmitJob("", spec, time.time()), self._origin).value
