@@ -108,7 +108,7 @@ async def with_actions(api: Api, views: list[JobView]) -> list[JobView]:
                 "again_task": can_copy,
                 "prune_task": can["cancel"] and not (job.spec.gang or job.spec.pilots_of) and job.total > 1,
                 "readers": caller.owns(job),
-                "keep": caller.owns(job) and not job.removed,
+                "keep": caller.owns(job) and not (job.removed or job.spec.pilots_of),
                 "remove": job.id in removable,
             }
         return tuple(action for action, is_possible in can.items() if is_possible)

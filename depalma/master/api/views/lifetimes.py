@@ -65,7 +65,7 @@ def lifetimes_of(job: Job, ended: EndedJobs, settings: Settings, now: float, pro
     in_store = {
         "outputs": has_outputs(job),
         "checkpoint": has_checkpoint(job),
-        "returned values": job.spec.kind == "function",
+        "returned values": job.spec.kind == "function" and not job.spec.pilots_of,
         "large arguments": job.spec.kind == "function" and job.keeps_arguments,
         "code": bool(script_of(job.spec) or (job.spec.project and job.spec.project.source)),
         "inputs": job.spec.inputs is not None,
