@@ -847,6 +847,7 @@ class JobSpecJson(TypedDict, total=False):
     by: str
     option_places: list[str]
     no_reuse: bool
+    pilots_of: str
 
 class JobUsageJson(TypedDict, total=False):
     cpus: float
@@ -1276,6 +1277,11 @@ class PayloadJson(TypedDict, total=False):
     digest: str
     size_bytes: int
 
+class PilotHostsJson(TypedDict, total=False):
+    hosts: list[IntroductionJson]
+    moved: list[list[Any]]
+    slots: int
+
 class PlatformImageJson(TypedDict, total=False):
     machine: str
     layers: list[LayerJson]
@@ -1482,7 +1488,6 @@ class SourceResultJson(TypedDict, total=False):
     job: int
     task: int
     result: PayloadJson
-    on_host_only: bool
 
 class StorageViewJson(TypedDict, total=False):
     copies: int
@@ -1581,6 +1586,7 @@ class TaskContentsJson(TypedDict, total=False):
     result: str | None
     stdout: str | None
     stderr: str | None
+    files: str | None
 
 class TaskCountsJson(TypedDict, total=False):
     total: int

@@ -169,13 +169,14 @@ class OutputHits(Struct, frozen=True):
 
 
 class TaskContents(Struct, frozen=True, omit_defaults=True):
-    """What the last attempt of an ended task has returned or printed. Each part is whole, or left out."""
+    """What the last attempt of an ended task has returned, printed or written. Each part is whole, or left out."""
 
     index: int
     attempt: int
     result: bytes | None = None
     stdout: bytes | None = None
     stderr: bytes | None = None
+    files: bytes | None = None  #: the archive of its outputs
 
 
 class JobContents(Struct, frozen=True):
