@@ -54,7 +54,7 @@ def search(
 
 
 def contents_unless_refused(job_id: int, indices: Iterable[int], of: str) -> ApiCall[JobContentsJson | None]:
-    """Returns the `result` or the `output` of those among some ended tasks that have short ones."""
+    """Returns the `result`, `output` or `files` of those among some ended tasks that have short ones."""
     return get_unless_refused(f"/v1/jobs/{job_id}/contents", {"tasks": ",".join(map(str, indices)), "of": of})
 
 

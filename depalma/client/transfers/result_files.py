@@ -10,18 +10,20 @@ newer one (docs/adr/0063).
 
 from __future__ import annotations
 
+import hashlib
 import os
 import shutil
 import tempfile
 import warnings
-from collections.abc import Iterator, Sequence
+from binascii import a2b_base64
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from depalma.client.api_call import ApiCall
 from depalma.client.decoding import decoded
-from depalma.client.routes import job_reports
+from depalma.client.routes import job_output, job_reports
 from depalma.client.routes import jobs as job_routes
 from depalma.client.transfers import host_files
 from depalma.client.transfers.host_files import Loss, Warn
@@ -31,6 +33,7 @@ from depalma.errors import Rejected
 from depalma.model import Payload
 from depalma.model.data.task_parts import Part, parts_of, place_of, slurm_index, task_directories
 from depalma.model.data.working_directory import FILES_REMOVED
+from depalma.model.output.lines import MAX_CONTENTS
 from depalma.model.submission.arrays import MAX_LISTED_INDICES
 from depalma.model.task_states import DONE_STATES, FINAL_STATES, OWN_ENDS, counts_of
 
@@ -56,15 +59,7 @@ def fetch(
     view = yield from job_routes.task(task)
     target = Path(tempfile.mkdtemp(prefix="depalma-outputs-") if directory is None else directory)
     job = (yield from job_routes.job(view["job"])) if view["checkpoint"] else None
-    saving = save(
-        view,
-        target,
-        warnings.warn,
-        job=job,
-        everything=everything,
-        attempt=attempt,
-        force=force,
-    )
+    saving = save(view, target, warnings.warn, job=job, everything=everything, attempt=attempt, force=force)
     if not (yield from saving):
         if directory is None:
             target.rmdir()
@@ -122,12 +117,11 @@ def fetch_merged(
         merged.mkdir(parents=True)
         after: int | None = -1
         while after is not None:
-            page = yield from job_routes.task_page(job, {"state": "succeeded", "after": after})
+            page = yield from job_routes.task_page(job, {"state": "succeeded", "after": after, "limit": MAX_CONTENTS})
             after = job_routes.next_after(page)
+            at_hand = yield from short_archives(page["tasks"])
             for task in page["tasks"]:
-                saving = save(
-                    task, of_task, warn, job=view, everything=everything, attempt=None, force=False, progress=progress
-                )
+                saving = save(task, of_task, warn, job=view, everything=everything, progress=progress, at_hand=at_hand)
                 if (yield from saving):
                     _add_to_merged(of_task, merged, task["id"], owners)
                     saved.append(task["id"])
@@ -203,6 +197,14 @@ class FilesMissing(Rejected):
     """The files of a task or a job were saved, but some are known to be missing."""
 
 
+def short_archives(tasks: Sequence[TaskViewJson]) -> ApiCall[dict[str, bytes]]:
+    """Returns by their digests the short outputs of up to MAX_CONTENTS tasks of a job, with one request for all."""
+    indices = [task["index"] for task in tasks if task["outputs"]]
+    found = (yield from job_output.contents_unless_refused(tasks[0]["job"], indices, "files")) if indices[1:] else None
+    archives = [a2b_base64(one.get("files") or "") for one in found["tasks"]] if found else []
+    return {hashlib.sha256(data).hexdigest(): data for data in archives}
+
+
 def save(
     task: TaskViewJson,
     target: Path,
@@ -210,14 +212,15 @@ def save(
     *,
     job: JobViewJson | None,
     everything: bool,
-    attempt: int | None,
-    force: bool,
+    attempt: int | None = None,
+    force: bool = False,
     progress: bool | None = None,
+    at_hand: Mapping[str, bytes] = {},
 ) -> ApiCall[bool]:
     """Adds the files of a task to a directory: all of them or none. Returns whether the task has any.
 
     The checkpoint, the named outputs and the files left on the host are merged in a hidden directory first. A running
-    task gives its present files. Only a task with a checkpoint needs its `job`.
+    task gives its present files. Only a task with a checkpoint needs its `job`. `at_hand` are `short_archives`.
 
     Errors: FileExistsError if a different file is in the way, without `force`; FilesMissing, after the other files were
     saved; ArchiveError, OSError, Rejected.
@@ -242,15 +245,16 @@ def save(
     try:
         fetched.mkdir(parents=True)
         for part in parts:
-            next_part.mkdir()
             if part is Part.LEFT:
+                next_part.mkdir()
                 is_there = yield from _fetch_left(task, number, next_part, missing, may_be_gone=bool(archives))
                 if not (is_there or archives):
                     return False
             else:
                 place = next_part / place_of(part, asked.get("checkpoint", "") if asked else "")
                 partial = workplace.with_name(f"{workplace.name}.{part.name.lower()}.partial")
-                yield from fetch_archive(archives[part], place, progress, partial=partial)
+                archive = Payload(inline=data) if (data := at_hand.get(archives[part].digest)) else archives[part]
+                yield from fetch_archive(archive, place, progress, partial=partial)
             merging.add_newer(next_part, fetched)
         if is_running and not (
             yield from host_files.fetch_live(task["id"], number, fetched, warn, everything=everything)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import hashlib
 import time
 from collections.abc import Callable
@@ -149,6 +150,21 @@ async def test_contents_leave_out_what_the_host_has_cut(bench: Bench, cut: Any, 
     bench.finish(job, 0, tail=OutputTail(msgspec.msgpack.encode(fields if cut is None else [*fields, cut])))
     (found,) = (await bench.get(f"/v1/jobs/{job}/contents?of=output&tasks=0"))["tasks"]
     assert (bool(found.get("stdout")), found["stderr"]) == (is_given, "")
+
+
+async def test_contents_have_the_short_archives_of_outputs_until_they_are_removed(bench: Bench) -> None:
+    archives, job = [b"short", bytes(100_000)], bench.submit(count=4)
+    stored = [Payload(digest=await bench.master.blobs.put_bytes(data), size_bytes=len(data)) for data in archives]
+    bench.host_up()
+    for task, outputs in enumerate([*stored, Payload(digest="0" * 64, size_bytes=5), None]):
+        bench.assign(job, task)
+        bench.finish(job, task, outputs=outputs)
+    path = f"/v1/jobs/{job}/contents?of=files&tasks=0,1,2,3"
+    assert (await bench.get(path))["tasks"] == [
+        {"index": 0, "attempt": 1, "files": base64.b64encode(b"short").decode()}
+    ]
+    await bench.post("/v1/jobs/remove", {"jobs": [job]})
+    assert (await bench.get(path))["tasks"] == []
 
 
 async def test_zeros_that_the_task_has_written_are_no_damage(bench: Bench, agent: Agent) -> None:

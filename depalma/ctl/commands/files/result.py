@@ -7,6 +7,7 @@ import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from itertools import batched
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -27,6 +28,7 @@ from depalma.ctl.session import CliSession
 from depalma.ctl.spec.job_options import checked_output
 from depalma.ctl.task_contents import with_contents
 from depalma.errors import Rejected
+from depalma.model.output.lines import MAX_CONTENTS
 from depalma.model.task_states import CUT_SHORT_STATES, FINAL_STATES
 
 if TYPE_CHECKING:
@@ -224,19 +226,12 @@ def _get_files(
             click.echo(f"error: {clean(str(error))}", err=True)
             is_complete = False
 
-    for task, target in placed:
+    batches = batched(placed, MAX_CONTENTS, strict=False)
+    fetched = ((batch, session.run(result_files.short_archives([task for task, _ in batch]))) for batch in batches)
+    save = partial(result_files.save, job=view, everything=everything, attempt=attempt, force=force, progress=progress)
+    for task, target, at_hand in ((*pair, at_hand) for batch, at_hand in fetched for pair in batch):
         try:
-            saving = result_files.save(
-                task,
-                target,
-                warn,
-                job=view,
-                everything=everything,
-                attempt=attempt,
-                force=force,
-                progress=progress,
-            )
-            if session.run(saving):
+            if session.run(save(task, target, warn, at_hand=at_hand)):
                 rows.append({"task": task["id"], "folder": str(target)})
         except (ArchiveError, OSError) as error:
             raise failures.Failure(f"{task['id']}: {error}", code="not_unpacked") from error

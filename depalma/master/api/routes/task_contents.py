@@ -1,10 +1,12 @@
-"""/v1/jobs/{id}/contents: the short results and outputs of many ended tasks in one answer.
+"""/v1/jobs/{id}/contents: the short results, outputs and files of many ended tasks in one answer.
 
 A request for each task would take minutes for a large map. This route gives only what this master has whole, and
 promises nothing: for all that it leaves out, the routes of single tasks ask hosts, wait, and explain what is missing.
 """
 
 from __future__ import annotations
+
+from contextlib import suppress
 
 from aiohttp import web
 
@@ -24,20 +26,22 @@ from depalma.upgrades.output_tails import cut_streams
 
 #: An answer takes no further task once it has so many bytes.
 _MOST_BYTES = 4 * 1024 * 1024
+_ARCHIVE_BYTES = _MOST_BYTES // MAX_CONTENTS
 
 
 async def contents(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns the results or the outputs of those tasks in `tasks=0,1,7` that have short ones."""
+    """Returns `of=result`, `output` or `files` of those tasks in `tasks=0,1,7` that have short ones."""
     job = find_job(api, request.match_info["job"])
-    wants_results = query_choice(request, "of", ("result", "output"), "result") == "result"
+    of = query_choice(request, "of", ("result", "output", "files"), "result")
+    read = _output if of == "output" else _files
     texts = request.query["tasks"].split(",") if "tasks" in request.query else []
     if len(texts) > MAX_CONTENTS:
         raise bad_field("tasks", f"{len(texts)} indices", f"up to {MAX_CONTENTS}")
     indices = [integer(text, "tasks") for text in texts]
     ended = {index: done for index in indices if job.has(index) and (done := job.outcome(index))}
     found, room_bytes, slices = [], _MOST_BYTES, Slices()
-    for index, done in ended.items() if not (wants_results and job.removed) else ():
-        if one := _result(index, done) if wants_results else await _output(api, index, done):
+    for index, done in ended.items() if of == "output" or not job.removed else ():
+        if one := _result(index, done) if of == "result" else await read(api, index, done):
             found.append(one)
             if (room_bytes := room_bytes - sum(len(data or b"") for data in (one.result, one.stdout, one.stderr))) <= 0:
                 break
@@ -48,6 +52,14 @@ async def contents(api: Api, request: web.Request) -> web.StreamResponse:
 def _result(index: int, done: FinishedTask) -> TaskContents | None:
     """Returns a task's result, unless that is a blob."""
     return TaskContents(index, done.attempt, done.result.inline) if done.result and not done.result.digest else None
+
+
+async def _files(api: Api, index: int, done: FinishedTask) -> TaskContents | None:
+    """Returns the archive of a task's outputs. It is so small that those of all tasks fit into one answer."""
+    if done.outputs and done.outputs.size_bytes <= _ARCHIVE_BYTES and api.services.blobs.has(done.outputs.digest):
+        with suppress(UnknownBlob, BadBlob, OSError):
+            return TaskContents(index, done.attempt, files=await api.services.blobs.read(done.outputs.digest))
+    return None
 
 
 async def _output(api: Api, index: int, done: FinishedTask) -> TaskContents | None:
@@ -72,5 +84,6 @@ async def _output(api: Api, index: int, done: FinishedTask) -> TaskContents | No
 
 ROUTES = (
     Route("GET", "/v1/jobs/{job}/contents", Permission.OUTPUT, contents, Mode.READ,
-          "Read the short results or outputs of many tasks", query=READ_QUERY | {"tasks", "of"}, returns=JobContents),
+          "Read the short results, outputs or files of many tasks", query=READ_QUERY | {"tasks", "of"},
+          returns=JobContents),
 )  # fmt: skip
