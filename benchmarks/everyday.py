@@ -63,6 +63,7 @@ class Run(NamedTuple):
 
 Results = dict[str, list[Run]]
 OPTIONS = ("lr", "wd", "batch-size", "layers", "dropout", "warmup", "optimizer", "seed")
+WATCHED_S = 10
 COUNT_REQUESTS = """
 window.requests = 0;
 const plainFetch = fetch;
@@ -135,6 +136,17 @@ class Lab:
             if re.search(self._match, name := f"page {view}"):
                 self.measure(name, partial(self._show, self._page, view))
                 visit(self._page, "/schedules")  # A view that stays open is computed again and again.
+
+    def watching(self) -> None:
+        """Times what it costs to leave `top` open, and the first page of the web UI."""
+        top = f"timeout --foreground {WATCHED_S} {shlex.quote(sys.executable)} -m depalma.ctl top"
+        line = f"script -qec {shlex.quote(top)} screen"  # It needs a terminal.
+        self.measure(f"nothing open for {WATCHED_S} s", partial(time.sleep, WATCHED_S))
+        self.measure(f"depalmactl top, open for {WATCHED_S} s", partial(self._run, line, 124))
+        if find_chromium() and re.search(self._match, name := f"page /, open for {WATCHED_S} s"):
+            visit(self._page, "/")
+            self.measure(name, partial(self._page.wait_for_timeout, WATCHED_S * 1000))
+            visit(self._page, "/schedules")
 
     @staticmethod
     def _show(page: Any, view: str) -> None:
@@ -402,6 +414,7 @@ def steps(lab: Lab, count: int) -> None:
     lab.measure("client.steps", partial(client.steps, "tree"), table_s)
     lab.views("overview", "jobs?limit=60", "jobs/1", "jobs/1/graph", "job-names?name=tree", "queue", "summary")
     lab.pages("/jobs", "/jobs/1")
+    lab.watching()
     changes = ("set tree --priority 3", "cancel -y tree", "retry tree", "cancel -y tree # again", "rm -y tree")
     lab.ctl(*changes, plain_s=table_s, changes=True)
 

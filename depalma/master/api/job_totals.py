@@ -28,7 +28,7 @@ class JobTotals:
         self._ended = 0  #: how many finished jobs are in the two counters below
         self._ended_jobs: Counter[str] = Counter()
         self._ended_tasks: Counter[str] = Counter()
-        self._fresh_until = 0.0
+        self._fresh_until, self._version = 0.0, -1
         self._state: ClusterState | None = None  #: the state that was counted; None forces a full recount
         self.jobs: Mapping[str, int] = {}
         self.tasks: Mapping[str, int] = {}
@@ -46,8 +46,10 @@ class JobTotals:
     async def refresh(self, state: ClusterState) -> None:
         """Updates `jobs` and `tasks` unless they are recent. The jobs are not counted at one single moment."""
         async with self._counting:
-            if state is not self._state or time.monotonic() >= self._fresh_until:
+            if state is not self._state or (state.version != self._version and time.monotonic() >= self._fresh_until):
+                version = state.version
                 await self._count_all(state)
+                self._version = version
 
     async def _count_all(self, state: ClusterState) -> None:
         """Recounts the unfinished jobs in slices, and moves those that have finished into the permanent counts.

@@ -31,11 +31,11 @@ from depalma.ctl.session import CliSession
 from depalma.errors import DepalmaError, Rejected
 from depalma.model.task_states import ACTIVE_STATES, WAITING_STATES
 
-#: Three updates a second; a leader that does not answer within a second is not waited for.
-PERIOD_S = 1 / 3
+#: The screen and a task's output are updated three times a second, and the cluster as often as in the web UI.
+PERIOD_S, _CLUSTER_PERIOD_S = 1 / 3, 1.0
 _PATIENCE_S = 1.0
 #: An answer older than this means that nobody leads, or nobody is reached.
-_OVERDUE_S = 0.8
+_OVERDUE_S = _CLUSTER_PERIOD_S + 0.5
 _JOBS = 60
 _OUTPUT_LINES = 200
 #: So many tasks before and after the shown one are fetched, for the arrow keys.
@@ -127,8 +127,9 @@ def _fetch_output(session: CliSession, job: int, index: int) -> TaskOutput:
 class _Poller(threading.Thread):
     """Calls `poll` again and again, with connections of its own, until it is stopped."""
 
-    def __init__(self, session: CliSession, timeout_s: float) -> None:
+    def __init__(self, session: CliSession, timeout_s: float, period_s: float = PERIOD_S) -> None:
         super().__init__(name="top-poller", daemon=True)
+        self._period_s = period_s
         self._session = CliSession(timeout_s=timeout_s, quiet=True)
         self._session.connect_to(session.connection)
         self.stopping = threading.Event()
@@ -137,11 +138,11 @@ class _Poller(threading.Thread):
         while not self.stopping.is_set():
             started = time.monotonic()
             self.poll()
-            self.stopping.wait(max(0.05, PERIOD_S - (time.monotonic() - started)))
+            self.stopping.wait(max(0.05, self._period_s - (time.monotonic() - started)))
         self._session.close()
 
     def poll(self) -> None:
-        """Fetches once what this poller keeps up to date. `run` calls it every `PERIOD_S`."""
+        """Fetches once what this poller keeps up to date."""
         raise NotImplementedError
 
 
@@ -149,7 +150,7 @@ class _ClusterPoller(_Poller):
     """Polls the cluster's state for `top`. A failed request is shown in the picture, and does not end the thread."""
 
     def __init__(self, session: CliSession) -> None:
-        super().__init__(session, _PATIENCE_S)
+        super().__init__(session, _PATIENCE_S, _CLUSTER_PERIOD_S)
         self._last_good = time.time()
         self._took_s = _PATIENCE_S
         self._latest = ClusterPicture(None, (), time.time())
