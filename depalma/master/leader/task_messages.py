@@ -248,7 +248,7 @@ class TaskMessages:
         if job is None or attempt is None:
             return None
         bare = _bare(self._context.state, job, ref, attempt)
-        if job.spec.after:
+        if has_attempt_outputs(job.spec):
             outputs = await attempt_outputs(self._context.blobs, self._context.state.jobs, job, task)
             bare = replace(bare, job_outputs=outputs)
         payload, position = job.argument_of(task)

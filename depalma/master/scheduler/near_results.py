@@ -57,6 +57,8 @@ def nearer_hosts(
     """
     call = TaskId(job.id, job.first + position)
     results = large_results(pool.state, sources_of(pool.state, call)) + partners_of(pool.state, call)
+    if not results:
+        return
     bytes_by_host = bytes_on_hosts(results, pool.offers, best.host.name)
     for name, size_bytes in bytes_by_host.most_common():
         saved_bytes = size_bytes - bytes_by_host[best.host.name]

@@ -30,8 +30,7 @@ def parts_of(*, has_checkpoint: bool, has_outputs: bool, has_left: bool, everyth
     """
     if has_outputs and not everything:
         return [Part.OUTPUTS]
-    present = {Part.CHECKPOINT: has_checkpoint, Part.OUTPUTS: has_outputs, Part.LEFT: has_left}
-    return [part for part in Part if present[part]]
+    return [Part.CHECKPOINT] * has_checkpoint + [Part.OUTPUTS] * has_outputs + [Part.LEFT] * has_left
 
 
 def place_of(part: Part, checkpoint_directory: str) -> str:
