@@ -1592,6 +1592,7 @@ class TaskContentsJson(TypedDict, total=False):
     result: str | None
     stdout: str | None
     stderr: str | None
+    files: str | None
 
 class TaskCountsJson(TypedDict, total=False):
     total: int
