@@ -9,9 +9,9 @@ from typing import Any
 
 from depalma.shipping.rebuilding import Applied
 
-_SHUFFLE_LOSES_ROWS = (
+SHUFFLE_LOSES_ROWS = (
     "Dask shuffles this data through temporary files, which hosts do not share; "
-    'import Dask and make the executor before you group a bag, and do not choose the shuffle method "disk"'
+    'make the executor before you group a bag, and do not choose the shuffle method "disk"'
 )
 
 
@@ -35,7 +35,7 @@ def reduce_shared(value: Any) -> tuple[Any, ...] | None:
             copy = _Copy(value)
             return operator.getitem, ([copy, Applied(operator.methodcaller("setflags", write=False), copy)], 0)
         if kind.__name__ == "File" and kind.__module__ == "partd.file":
-            raise TypeError(_SHUFFLE_LOSES_ROWS)
+            raise TypeError(SHUFFLE_LOSES_ROWS)
     return None
 
 

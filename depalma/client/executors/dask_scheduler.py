@@ -16,11 +16,14 @@ from dask.core import flatten
 from dask.task_spec import Alias
 
 from depalma.client.executors.futures import MapFuture
+from depalma.shipping.shared_arrays import SHUFFLE_LOSES_ROWS
 
 if TYPE_CHECKING:
     from depalma.client.executors.executor import Executor
 
 _DOWNLOADS_AT_ONCE = 4
+#: How the keys begin of the tasks that make the directory of a shuffle on disk: for bags, and for data frames.
+_SHUFFLE_DIRECTORIES = ("partd-", "zpartd-")
 
 
 class _KeyFuture(MapFuture):
@@ -58,6 +61,8 @@ def _looks_at_values(options: dict[str, Any]) -> bool:
 def _submit(executor: Executor, unfinished: set[_KeyFuture], _: object, batch: list[Any]) -> Future[Any]:
     """Submits the one task of a batch. Returns a future of what Dask's function for batches would return."""
     [(key, (task, sources), *_)] = batch
+    if isinstance(key, tuple) and len(key) == 1 and str(key[0]).startswith(_SHUFFLE_DIRECTORIES):
+        raise TypeError(SHUFFLE_LOSES_ROWS)
     answer: Future[Any] = Future()
 
     def note_end(future: Any) -> None:

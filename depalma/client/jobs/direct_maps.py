@@ -80,13 +80,9 @@ class ClientCalls(Executor):
     def call_each(self, fn: Function, iterables: Sequence[Any], *, strict: bool) -> list[CallFuture]:
         """Submits the calls of a map, and takes no more. After an error, those so far are cancelled."""
         futures: list[CallFuture] = []
-        # The tasks of a durable job must each keep a key of their own, which they would not as items.
-        iterables = [
-            map(_as_argument, one._as_items()) if hasattr(type(one), "_as_items") else one for one in iterables
-        ]
         try:
             callee = self._callee(fn, may_change=True)
-            for index, (args, kwargs) in enumerate(functions.one_call_each(*iterables, strict=strict)):
+            for index, (args, kwargs) in enumerate(functions.one_call_each(*map(_items_of, iterables), strict=strict)):
                 futures.append(CallFuture())
                 futures[-1].index = index
                 self._add_or_raise(futures[-1], callee, args, kwargs)
@@ -112,8 +108,9 @@ def for_map(core: ClientCore, fn: Function, by_reference: bool, options: Functio
     return ClientCalls(core, **options), setup_method.after_setup(called, reuse=False, is_map=True) or called
 
 
-def _as_argument(task: FutureArgument) -> Nested:
-    return task._as_argument()
+def _items_of(iterable: Any) -> Any:
+    """Gives each task of a durable job a key of its own. As the items of a durable map, they would share one."""
+    return (task._as_argument() for task in iterable._as_items()) if hasattr(type(iterable), "_as_items") else iterable
 
 
 class CallSequence(FutureArgument, Sequence[F]):
