@@ -1,5 +1,6 @@
 """Other libraries on a real cluster: the examples of docs/python/libraries.md, and how the plugins fail."""
 
+import io
 import mmap
 import multiprocessing
 import os
@@ -130,6 +131,20 @@ def test_an_inner_parallel_runs_in_the_project_of_the_outer_one(joblib, client, 
 
     with joblib.parallel_config(backend="depalma", client=client, project="only_here", python=sys.executable):
         assert joblib.Parallel()([joblib.delayed(outer)()]) == [["of the project"]]
+
+
+@pytest.mark.parametrize(
+    ("options", "is_durable"), [({}, False), ({"durable": True}, True), ({"outputs": "*.txt"}, True)]
+)
+def test_joblib_and_dask_skip_the_log_unless_their_options_need_it(joblib, client, options, is_durable):
+    import dask
+
+    with joblib.parallel_config(backend="depalma", **options):
+        assert list(map(len, joblib.Parallel()([joblib.delayed(bytes)(200_000)] * 3))) == [200_000] * 3
+    with client.executor(**options) as executor:
+        assert dask.delayed(len)(dask.delayed(bytes)(200_000)).compute(scheduler=executor) == 200_000
+
+    assert [client.job(job.id).view().calls is None for job in client.jobs(limit=2)] == [is_durable] * 2
 
 
 def test_joblib_runs_at_most_n_jobs_at_once(joblib, client, wait_until):
@@ -274,6 +289,60 @@ def test_dask_shuffles_all_rows_on_hosts_with_separate_temporary_directories(sta
         done = subprocess.run([sys.executable, "-c", SHUFFLES], env=env, cwd=tmp_path, capture_output=True, text=True)
     assert re.fullmatch(r"1000 1000\nDask shuffles this data through temporary files.*\n", done.stdout), done.stderr
     assert {"h1", "h2"} <= set(os.listdir(tmp_path))
+
+
+def test_dask_downloads_only_what_is_asked_for_and_frees_the_rest(client, tmp_path, wait_until):
+    import dask
+    from dask.callbacks import Callback
+    from dask.diagnostics import ProgressBar
+
+    def step(number, _before):
+        return Noting(number), bytes(200_000)
+
+    class Noting:
+        def __init__(self, number):
+            self.number = number
+
+        def __setstate__(self, state):
+            vars(self).update(state)
+            (tmp_path / f"{os.getpid()}-{self.number}").touch()
+
+    def loaded_here():
+        return sorted(int(file.name.partition("-")[2]) for file in tmp_path.glob(f"{os.getpid()}-*"))
+
+    def held():
+        (program,) = client._core.programs.values()
+        return program.ask(lambda: sum(len(link.values) for link in program._sockets))
+
+    last, counts, shown = None, [], io.StringIO()
+    for number in range(20):
+        last = dask.delayed(step)(number, last)
+    with client.executor() as executor:
+        assert dask.delayed(abs)(-1).compute(scheduler=executor) == 1
+        with ProgressBar(out=shown), Callback(pretask=lambda *_: counts.append(held())):
+            assert last.compute(scheduler=executor)[0].number == 19
+        assert (loaded_here(), "100% Completed" in shown.getvalue()) == ([19], True)
+        assert max(counts) < 5
+        wait_until(lambda: not held())
+
+        seen = []
+        with Callback(posttask=lambda _key, value, *_: seen.append(value[0].number)):
+            last.compute(scheduler=executor)
+        assert set(seen) == set(range(20))
+
+
+def test_an_error_of_dask_cancels_the_other_tasks(client):
+    import dask
+
+    with client.executor() as executor:
+        with pytest.raises(ZeroDivisionError):
+            dask.compute(dask.delayed(signal.pause)(), dask.delayed(divmod)(1, 0), scheduler=executor)
+        assert executor({"a": 1, "b": "a", "c": (abs, "b")}, [["a", "b"], "c"]) == ((1, 1), 1)
+
+
+def test_dask_may_be_imported_after_the_executor_was_made(python):
+    program = "import depalma\nwith depalma.Executor():\n    import dask\n"
+    assert python("-c", program + "    print(dask.config.get('dataframe.shuffle.method'))").stdout == "tasks\n"
 
 
 def test_dask_shuffles_without_the_files_of_one_host(client):

@@ -6,7 +6,9 @@ task's future in place of the value. So it passes futures to the next tasks, and
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -31,6 +33,22 @@ class _KeyFuture(MapFuture):
 
     _is_argument = True
 
+    def __init__(self, executor: Executor, note_end: Callable[[_KeyFuture], None]) -> None:
+        super().__init__(executor._job.cancel_task)
+        self._note_end = [note_end]  #: It never blocks. A callback would cost a change of threads for each task.
+
+    def set_running_or_notify_cancel(self) -> bool:
+        self._tell_of_end()
+        return super().set_running_or_notify_cancel()
+
+    def _complete(self, set_outcome: Callable[[Any], None], outcome: object) -> None:
+        super()._complete(set_outcome, outcome)
+        self._tell_of_end()
+
+    def _tell_of_end(self) -> None:
+        with suppress(IndexError):  # Only once, and no cycle is left that would keep the value on its host.
+            self._note_end.pop()(self)
+
 
 def compute(executor: Executor, graph: Any, keys: Any, **options: Any) -> Any:
     """Returns the values of the keys, nested as these are. Errors: that of the first task that fails."""
@@ -38,10 +56,11 @@ def compute(executor: Executor, graph: Any, keys: Any, **options: Any) -> Any:
         return local.get_async(executor.submit, executor._max_workers, graph, keys, **options)
     unfinished: set[_KeyFuture] = set()
     wanted = list(dict.fromkeys(flatten(keys))) if isinstance(keys, list) else [keys]
-    options |= {"chunksize": 1, "loads": _checked}
+    options |= {"chunksize": 1, "loads": _checked, "cache": {}}
     try:
         held = local.get_async(partial(_submit, executor, unfinished), executor._max_workers, graph, wanted, **options)
     finally:
+        options["cache"].clear()  # A callback or a traceback may keep Dask's state, and would keep the values so.
         for future in unfinished.copy():
             future.cancel()
     if len(held) == 1:
@@ -65,18 +84,16 @@ def _submit(executor: Executor, unfinished: set[_KeyFuture], _: object, batch: l
         raise TypeError(SHUFFLE_LOSES_ROWS)
     answer: Future[Any] = Future()
 
-    def note_end(future: Any) -> None:
+    def note_end(future: _KeyFuture) -> None:
         unfinished.discard(future)
         answer.set_result([(key, future, False)])
 
     if isinstance(task, Alias):
         answer.set_result([(key, task(sources), False)])
-        return answer
-    future = _KeyFuture(executor._job.cancel_task)
-    unfinished.add(future)
-    executor._add(future, executor._callee(task), (sources,), {})
-    executor._finish_if_late()
-    future.add_done_callback(note_end)
+    else:
+        unfinished.add(future := _KeyFuture(executor, note_end))
+        executor._add(future, executor._callee(task), (sources,), {})
+        executor._finish_if_late()
     return answer
 
 
