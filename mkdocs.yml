@@ -72,6 +72,7 @@ nav:
       - python.md
       - python/executors.md
       - python/futures.md
+      - python/direct-calls.md
       - python/code-and-data.md
       - python/workers.md
       - python/debugging.md

@@ -31,6 +31,7 @@ PURE = (
     "agent/core/",
     "client/direct/records.py",
     "client/direct/copies.py",
+    "client/direct/failures.py",
     "client/direct/placement.py",
     "client/direct/plan.py",
     "agent/programs/call_queue.py",

@@ -11,22 +11,15 @@ import psutil
 from depalma import LocalCluster
 
 
-def agents_of(cluster: LocalCluster) -> list[psutil.Process]:
-    found = []
-    for entry in cluster.processes:
-        with suppress(psutil.NoSuchProcess):
-            found += [psutil.Process(entry.pid)] if entry.name.startswith("h") else []
-    return found
-
-
 def held_values(cluster: LocalCluster) -> tuple[int, int]:
     """Returns how many large values the agents have in memory, and how many in files."""
-    in_memory = 0
-    for agent in agents_of(cluster):
+    in_memory = in_files = 0
+    for agent in [entry for entry in cluster.processes if entry.role == "agent" and entry.pid]:
+        in_files += len(list(Path(agent.dir).glob("blobs/out/*")))
         for path in Path(f"/proc/{agent.pid}/fd").glob("*"):
             with suppress(OSError):
                 in_memory += "memfd:depalma-value" in os.readlink(path)
-    return in_memory, len(list(Path(cluster.directory).glob("**/blobs/out/*")))
+    return in_memory, in_files
 
 
 def is_alive(pid: int) -> bool:

@@ -37,7 +37,7 @@ def test_calls_are_no_tasks_and_their_job_counts_them(client: Client) -> None:
         assert list(executor.map(abs, range(-300, 0))) == list(range(300, 0, -1))
         assert chain.result() == 300
         assert isinstance(executor.submit(str, failed).exception(), ZeroDivisionError)
-    view = client.job(executor.job_id).wait(WAIT_S)
+    view = client.job(executor.job_id).wait(WAIT_S).view()
     assert view.tasks.total < 100
     assert (view.calls.succeeded, view.calls.failed) == (600, 1)
     assert "ZeroDivisionError" in view.calls.last_failures[-1]
@@ -96,7 +96,7 @@ def test_an_option_that_needs_tasks_is_refused(client: Client) -> None:
 
 def test_output_comes_whole_and_before_the_result(executor: Executor, capfd) -> None:
     for size in (5, 200_000, 7):
-        executor.submit(lambda size=size: (print("o" * size), print("e", file=sys.stderr))).result(WAIT_S)
+        executor.submit(lambda size=size: (sys.stdout.write("o" * size + "\n"), sys.stderr.write("e\n"))).result(WAIT_S)
         assert tuple(capfd.readouterr()) == ("o" * size + "\n", "e\n")
     executor.shutdown()
     assert tuple(capfd.readouterr()) == ("", "")

@@ -5,15 +5,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
 from depalma.agent.programs.call_queue import CallQueue
 from depalma.agent.programs.values import HostValues, Value
+from depalma.model import AttemptRef
 from depalma.model.protocols import direct_calls as wire
 from depalma.model.protocols.results import BadFrame
-
-if TYPE_CHECKING:
-    from depalma.agent.programs.pilot_link import PilotLink
 
 log = logging.getLogger(__name__)
 
@@ -28,12 +25,12 @@ class ProgramConnection(asyncio.Protocol):
         self,
         transport: asyncio.Transport,
         host_values: HostValues,
-        take: Callable[[ProgramConnection, wire.Take | wire.Dismiss | wire.Fetch], None],
+        take: Callable[[ProgramConnection, wire.Take | wire.Dismiss | wire.Fetch | wire.Recall], None],
         feed: Callable[[ProgramConnection], None],
     ) -> None:
         self.values: dict[int, Value] = {}
         self.queue = CallQueue(self.values)
-        self.pilots: dict[PilotLink, None] = {}  #: those that it has taken
+        self.pilots: dict[AttemptRef, None] = {}  #: those that it has taken
         self.workers: set[int] = set()  #: all that have run its calls
         self.fetches: set[asyncio.Task[None]] = set()
         self.is_closed = asyncio.Event()
@@ -74,9 +71,8 @@ class ProgramConnection(asyncio.Protocol):
             case wire.Recall():
                 if unstarted := [self.queue.remove(key).key for key in message.calls if key in self.queue]:
                     self.send(wire.Returned(unstarted))
-                for pilot in self.pilots if message.stops else ():
-                    if pilot.call in message.calls:
-                        pilot.stop_reason = "its call was cancelled"
+                if message.stops:
+                    self._take(self, message)
             case _:
                 self._take(self, message)
 

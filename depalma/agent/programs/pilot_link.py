@@ -10,10 +10,11 @@ import pickle
 import socket
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.host.host_facts import printable
+from depalma.agent.programs.connection import ProgramConnection
 from depalma.agent.programs.values import HostValues, Value
 from depalma.agent.runner import Runner
 from depalma.agent.workers.messages import (
@@ -33,9 +34,6 @@ from depalma.model.attempts.pilots import CallCounts, program_of
 from depalma.model.output import tail as output_tail
 from depalma.model.protocols.direct_calls import LaneName, Run
 from depalma.model.protocols.results import TaskResult
-
-if TYPE_CHECKING:
-    from depalma.agent.programs.connection import ProgramConnection
 
 _F_GET_SEALS = 1034  # which the Pythons of conda lack
 _ANSWER = memoryview(bytearray(MESSAGE_BYTES))

@@ -152,21 +152,30 @@ class Programs(AttemptListener):
         await connection.is_closed.wait()
         if admission.connection is connection:
             admission.connection = None
-        for pilot in list(connection.pilots):
+        for pilot in self._taken_by(connection):
             pilot.stop_reason, pilot.is_leaving = "the connection to its program has ended", True
             self._look_at(pilot, boottime())
         self._deliver(ev.WorkersOutdated(frozenset(connection.workers)))
+
+    def _taken_by(self, connection: ProgramConnection) -> list[PilotLink]:
+        return [self._pilots[ref] for ref in connection.pilots]
 
     def _connection_for(self, pilot: PilotLink) -> ProgramConnection | None:
         admission = self._admissions.get(pilot.program)
         return pilot.connection or (admission.connection if admission else None)
 
-    def _take(self, connection: ProgramConnection, message: wire.Take | wire.Dismiss | wire.Fetch) -> None:
+    def _take(
+        self, connection: ProgramConnection, message: wire.Take | wire.Dismiss | wire.Fetch | wire.Recall
+    ) -> None:
         if isinstance(message, wire.Fetch):
             arriving = value_transfers.fetch(self._http(), message, self._values)
             fetch = self._spawn(self._store(connection, message.key, arriving))
             connection.fetches.add(fetch)
             fetch.add_done_callback(connection.fetches.discard)
+            return
+        if isinstance(message, wire.Recall):
+            for running in [each for each in self._taken_by(connection) if each.call in message.calls]:
+                running.stop_reason = "its call was cancelled"
             return
         pilot = self._pilots.get(message.pilot)
         if pilot is None or not pilot.is_ready or self._connection_for(pilot) is not connection:
@@ -174,7 +183,7 @@ class Programs(AttemptListener):
         if isinstance(message, wire.Take):
             pilot.connection, pilot.sends_output = connection, message.sends_output
             pilot.began_s = pilot.used_s = boottime()
-            connection.pilots[pilot] = None
+            connection.pilots[message.pilot] = None
             connection.workers.add(pilot.worker.number)
         else:
             pilot.is_leaving = True
@@ -237,9 +246,12 @@ class Programs(AttemptListener):
     def _feed(self, connection: ProgramConnection) -> None:
         """Starts a call in each pilot of a connection that can take one."""
         now = boottime()
-        for pilot in list(connection.pilots):
+        if connection.is_closed.is_set():
+            return
+        for pilot in self._taken_by(connection):
             self._look_at(pilot, now)
-            if pilot.call is None and pilot in connection.pilots and (call := connection.queue.take(pilot.lane)):
+            is_free = pilot.call is None and pilot.attempt.ref in connection.pilots
+            if is_free and (call := connection.queue.take(pilot.lane)):
                 pilot.used_s, pilot.attempt.is_between_calls = now, False
                 try:
                     pilot.send(call, connection.values, self._values.room_bytes)
@@ -277,5 +289,5 @@ class Programs(AttemptListener):
         del self._pilots[pilot.attempt.ref]
         pilot.close()
         if pilot.is_ready and (connection := self._connection_for(pilot)):
-            connection.pilots.pop(pilot, None)
+            connection.pilots.pop(pilot.attempt.ref, None)
             connection.send(wire.PilotGone(pilot.attempt.ref, pilot.call))

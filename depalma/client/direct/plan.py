@@ -13,11 +13,13 @@ from msgspec.structs import replace
 
 from depalma.client.direct import placement
 from depalma.client.direct.copies import Copies
+from depalma.client.direct.failures import UNANSWERED, for_dependents, may_repeat
 from depalma.client.direct.records import Call, Ending, Lane, Link, Outside, Pilot, Station, Value
 from depalma.errors import DepalmaError, JobCancelled
 from depalma.model import AttemptRef
 from depalma.model.protocols import direct_calls as wire
 from depalma.model.protocols.results import TaskResult
+from depalma.model.task_states import UNDONE_STATES
 from depalma.shipping.results import Data
 
 #: A silent host is given up after the first time if the log has the end of one of its pilots, and after the second if
@@ -25,8 +27,6 @@ from depalma.shipping.results import Data
 SILENT_S, UNUSED_SILENT_S = 3.0, 15.0
 #: Calls that were sent ahead come back if no call has ended on their host for so long.
 STALLED_S = 0.25
-#: How often a call is tried whose pilots end in good order, but without its answer.
-_MOST_UNANSWERED = 10
 
 
 class Plan:
@@ -56,7 +56,7 @@ class Plan:
                 if not value.exists:
                     call.missing.add(value)
             if failed := next((source for source in call.missing if source.failure is not None), None):
-                self.fail(call, _for_dependents(failed))
+                self.fail(call, for_dependents(failed))
                 continue
             for source in call.missing:
                 if isinstance(source, Call) and source.state == "done":
@@ -224,7 +224,7 @@ class Plan:
     def fail(self, value: Value, ending: Ending) -> None:
         """Ends a call without a value, and all that depend on it. One that was sent is stopped."""
         value.failure = ending
-        failed, inherited = [value], _for_dependents(value)
+        failed, inherited = [value], for_dependents(value)
         for value in failed:
             for user in value.users:
                 if user.failure is None:
@@ -240,10 +240,10 @@ class Plan:
         """Queues a call that has not succeeded again, as far as its job's options allow, or else fails it."""
         if call.state == "sent":
             call.endings += (result.state,)
-            if _may_repeat(call):
+            if may_repeat(call):
                 self._requeue(call)
             else:
-                self.fail(call, (job, replace(result, state="lost") if result.state == "unanswered" else result))
+                self.fail(call, (job, replace(result, state="lost") if result.state == UNANSWERED else result))
 
     # ------------------------------------------------------------ hosts
 
@@ -277,7 +277,7 @@ class Plan:
             station.moved_s = self.now
         placement.learn(call.lane, message.took_s)
         pilot = self.pilots.get((message.job, result.task, result.attempt)) if message.is_output_in_log else None
-        is_final = call.state == "sent" and (result.state == "succeeded" or not _may_repeat(call, result.state))
+        is_final = call.state == "sent" and (result.state == "succeeded" or not may_repeat(call, result.state))
         if pilot is not None and is_final and call.future is not None:
             pilot.held, call.future = (call.future, result), None
         if result.state != "succeeded" or result.result is None:
@@ -385,7 +385,7 @@ class Plan:
             self.pilot_moved((job, result.task, attempt))
         if last is None:
             lane.unseen.add((job, result.task))
-            if result.state not in ("succeeded", "timed_out") and lane.ready:
+            if result.state in UNDONE_STATES and lane.ready:
                 self.fail(next(iter(lane.ready)), (job, result))
 
     def pilot_failed(self, lane: Lane, error: BaseException, *, was_submitted: bool) -> None:
@@ -412,33 +412,10 @@ class Plan:
         if pilot.call is not None and pilot.result is None:
             self._requeue(pilot.call)
         elif pilot.call is not None and pilot.result is not None:
-            unanswered = replace(end, state="unanswered", error="its worker has given no answer")
+            unanswered = replace(end, state=UNANSWERED, error="its worker has given no answer")
             self._try_again(pilot.call, job, unanswered if pilot.result.state == "succeeded" else pilot.result)
         if pilot in station.pilots:  # The connection is lost.
             del station.pilots[pilot]
             for call in reversed([] if station.pilots else list(station.sent)):
                 self._answered(station.link, call.key)
                 self._try_again(call, job, replace(end, error="its host, or the connection to it, was lost"))
-
-
-def _may_repeat(call: Call, *more: str) -> bool:
-    """Returns whether a call may run again after its tries have ended as noted, and as in `more`."""
-    spec, endings = call.lane.spec, (*call.endings, *more)
-    state, count = endings[-1], endings.count(endings[-1])
-    if state == "unanswered":
-        return count < _MOST_UNANSWERED
-    if state == "lost":
-        return spec.lost_retries < 0 or count <= spec.lost_retries
-    if spec.timeout_retries >= 0:
-        return count <= {"timed_out": spec.timeout_retries, "failed": spec.retries}.get(state, 0)
-    return state in ("failed", "timed_out") and endings.count("failed") + endings.count("timed_out") <= spec.retries
-
-
-def _for_dependents(value: Value) -> Ending:
-    """Returns how the calls end that need a value which will never exist. Their futures raise its error."""
-    assert value.failure is not None
-    if isinstance(value.failure, BaseException) or value.failure[1].cause is not None:
-        return value.failure
-    job, result = value.failure
-    why = "depends on a call that has failed"
-    return job, TaskResult(result.task, "cancelled", error=why, result=result.result, cause=value.failure)
