@@ -17,6 +17,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from local_ray import local_ray
 from python_peers import SLOTS, enter_environment, timed
@@ -32,7 +33,7 @@ def median_ms(call: Callable[[], object]) -> float:
     return 1e3 * statistics.median([timed(call) for _ in range(2 * CALLS)][CALLS:])
 
 
-def on_depalma(client: object) -> tuple[float, float, float]:
+def on_depalma(client: Any) -> tuple[float, float, float]:
     """Returns the milliseconds of a call, the MB/s of a download, and the milliseconds of a call beside that."""
     with client, client.executor(durable=False) as executor, ThreadPoolExecutor(1) as reader:
 

@@ -168,7 +168,7 @@ class Streams:
         """Starts a stream's exec session or tunnel at its first connection, unless the host has too many."""
         if entry.is_started or entry.stream.over.is_set():
             return
-        if isinstance(entry.wanted, OpenRelay):  # It is no session. Each admitted program may have one.
+        if isinstance(entry.wanted, OpenRelay):  # It is no session. Each admitted program may have one of each kind.
             for each in self._open.values():
                 if each.is_started and each.wanted == entry.wanted:
                     each.stream.abandon("the program has opened another stream")

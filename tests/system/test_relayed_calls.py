@@ -19,6 +19,7 @@ from chaos.waiting import wait_until
 from depalma import Client
 from depalma.client.direct.relay import Relay
 from depalma.model.protocols.streams import STREAMS_PER_HOST
+from tests.nginx import running_nginx
 from tests.support.separate_hosts import SeparateHosts, separate_hosts
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
@@ -88,6 +89,35 @@ def test_a_tree_of_large_values_runs_each_call_once_while_the_leader_fails(
     assert [path.read_text() for path in notes.glob("*.*")] == 15 * ["ran"]
 
 
+def test_the_value_of_a_frozen_host_is_computed_again(lab: SeparateHosts, client: Client) -> None:
+    with client.executor(durable=False) as executor:
+        value = executor.submit(lambda: (os.uname().nodename, bytes(MIB)))
+        host = executor.submit(lambda pair: pair[0], value).result(60)
+        lab.signal(signal.SIGSTOP, host)
+        try:
+            assert value.result(120)[0] != host
+        finally:
+            lab.signal(signal.SIGCONT, host)
+    lab.wait_ready()
+
+
+def test_calls_go_through_a_proxy_although_the_hosts_could_be_reached(lab: SeparateHosts, tmp_path: Path) -> None:
+    lab.network.heal()
+    try:
+        with (
+            running_nginx(lab.urls, tmp_path) as nginx,
+            Client([nginx.documented], token_file=lab.token_file, ca=nginx.ca) as client,
+            client.executor(durable=False) as executor,
+        ):
+            value = executor.submit(bytes, 3 * MIB)
+            assert executor.submit(len, value).result(60) == 3 * MIB
+            assert "depalma-relay" in [thread.name for thread in threading.enumerate()]
+            lab.kill_leader()
+            assert value.result(120) == bytes(3 * MIB)
+    finally:
+        lab.heal()
+
+
 def test_a_value_is_read_after_its_job_has_ended_and_the_log_does_not_notice(client: Client) -> None:
     with client.executor(durable=False) as executor:
         future = executor.submit(bytes, 3 * MIB)
@@ -113,7 +143,7 @@ def test_only_its_own_user_reaches_a_host_by_a_program_and_only_until_the_token_
 def test_a_program_has_many_connections_in_one_stream(client: Client) -> None:
     program, host = admitted(client)
     with closing(Relay(client._core.connections, program)) as relay:
-        connections = [relay.connect(host, 60) for _ in range(STREAMS_PER_HOST + 1)]
+        connections = [relay.connect(host, 60, for_values=True) for _ in range(STREAMS_PER_HOST + 1)]
     for connection in connections:
         with connection:
             assert connection.recv(1) == b""

@@ -84,7 +84,7 @@ class Links:
         self._relay: Relay | None = None
         self.relayed: set[str] = set()  #: the hosts that are reached through the leader, until `open` tries anew
 
-    def _connect(self, host: Introduction, *, is_first: bool = False) -> HttpConnection:
+    def _connect(self, host: Introduction, *, for_values: bool = True) -> HttpConnection:
         """Connects directly, or else through the leader. Behind a proxy or a firewall it does not try directly."""
         pool, is_silent = self._connections, False
         connection = HttpConnection.to_host(host.url, host.certificate, timeout_s=ATTEMPT_S)
@@ -97,26 +97,26 @@ class Links:
             else:
                 return connection
         # The bytes stand still while the leader changes. The relay ends the connection if the host is lost.
-        connection.connect_over(self._through_leader(host.name), COMMAND_PATIENCE_S)
-        if is_first:
+        connection.connect_over(self._through_leader(host.name, for_values), COMMAND_PATIENCE_S)
+        if not for_values:
             self.relayed.add(host.name)
         if is_silent:  # Only now is it clear that the host has not just died.
             pool.holders_hidden_until_s = time.monotonic() + HIDDEN_S
         return connection
 
-    def _through_leader(self, host: str) -> socket.socket:
+    def _through_leader(self, host: str, for_values: bool) -> socket.socket:
         from depalma.client.direct.relay import Relay  # Other programs do without asyncio and aiohttp.
 
         with self._lock:
             if self._is_closed:
                 raise ConnectionError("the client is closed")
             relay = self._relay = self._relay or Relay(self._connections, self._program)
-        return relay.connect(host, _STANDSTILL_S)
+        return relay.connect(host, _STANDSTILL_S, for_values=for_values)
 
     def open(self, host: Introduction) -> MessageSocket:
         """Returns the connection for messages."""
         self.relayed.discard(host.name)
-        connection = self._connect(host, is_first=True)
+        connection = self._connect(host, for_values=False)
         try:
             return MessageSocket(connection, host.ticket)
         except BaseException:

@@ -1,7 +1,8 @@
 """Connects a program to a host that it cannot reach itself, through the leader.
 
-Each host gets one resumable stream, and each connection is a channel in it, so a change of the leader only delays the
-bytes. TLS and tickets are the caller's business, as on a direct connection. The leader reads none of it.
+Each connection is a channel in a resumable stream, so a change of the leader only delays the bytes. A host has one
+stream for messages and one for values, since a stream keeps all its channels in one queue. TLS and tickets are the
+caller's business, as on a direct connection. The leader reads none of it.
 """
 
 from __future__ import annotations
@@ -38,12 +39,12 @@ class Relay:
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
         self._loop = self._runner.get_loop()
         self._closing = asyncio.Event()
-        self._tunnels: dict[str, Channels] = {}  #: by host
+        self._tunnels: dict[tuple[str, bool], Channels] = {}  #: by host, and whether they are for values
         self._tasks: set[asyncio.Task[None]] = set()
         self._thread = start_thread(self._run, "depalma-relay")
         self._is_closed = self._thread is None
 
-    def connect(self, host: str, timeout_s: float) -> socket.socket:
+    def connect(self, host: str, timeout_s: float, *, for_values: bool = False) -> socket.socket:
         """Returns a blocking socket that is connected to the port of the host's agent. Any thread may call it.
 
         The socket ends when the host is lost, the program's admission there runs out, the token is revoked, or no
@@ -52,7 +53,7 @@ class Relay:
         with self._lock:
             if self._is_closed:
                 raise ConnectionError(_CLOSED)
-            opening = asyncio.run_coroutine_threadsafe(self._open(host, timeout_s), self._loop)
+            opening = asyncio.run_coroutine_threadsafe(self._open(host, for_values, timeout_s), self._loop)
         try:
             return opening.result()
         except CancelledError:
@@ -87,14 +88,15 @@ class Relay:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    async def _open(self, host: str, timeout_s: float) -> socket.socket:
+    async def _open(self, host: str, for_values: bool, timeout_s: float) -> socket.socket:
         """Opens a channel to the host, in a new stream if need be, and returns a socket that is joined to it."""
-        if host not in self._tunnels or self._tunnels[host].retired.is_set():
+        channels = self._tunnels.get((host, for_values))
+        if channels is None or channels.retired.is_set():
             stream = Stream()
-            self._tunnels[host] = Channels(stream)
-            self._spawn(self._hold(host, stream, self._tunnels[host]))
+            channels = self._tunnels[host, for_values] = Channels(stream)
+            self._spawn(self._hold(host, for_values, stream, channels))
         async with asyncio.timeout(timeout_s):
-            channel = await self._tunnels[host].open("")
+            channel = await channels.open("")
         try:
             near, far = socket.socketpair()
         except OSError:
@@ -105,10 +107,10 @@ class Relay:
         self._spawn(tcp.join(far, channel)).add_done_callback(lambda _: far.close())
         return near
 
-    async def _hold(self, host: str, stream: Stream, channels: Channels) -> None:
+    async def _hold(self, host: str, for_values: bool, stream: Stream, channels: Channels) -> None:
         """Keeps a stream connected to whichever master leads, and breaks its channels when it is over."""
         key = secrets.token_hex(16)
-        path = f"/v1/pilots/{quote(self._program, safe='')}/streams/{key}?host={quote(host)}"
+        path = f"/v1/pilots/{quote(self._program, safe='')}/streams/{key}?host={quote(host)}&values={for_values:d}"
         granted = ExecGranted(key, "", 0, host, path)
         try:
             with contextlib.suppress(ExecNotStarted):  # The channels get the reason.

@@ -700,6 +700,7 @@ class OpenRelay(Frame, frozen=True, tag="relay_open"):
 
     users: tuple[str, ...]  #: those in whose names the caller submits, as in `AdmitProgram`
     program: str
+    for_values: bool  #: These have a second stream, so that messages do not queue behind them.
 
 
 class ConnectStream(Frame, frozen=True, tag="stream_connect"):

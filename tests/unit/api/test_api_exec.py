@@ -206,7 +206,7 @@ async def test_a_program_opens_its_stream_without_the_log(bench: Bench, host: Ho
         await agent.send_bytes(b"hello")
         assert (await user.receive()).data == b"hello"
     (closed,) = await wait_until(lambda: host.closed)
-    assert (host.orders[0].opens, closed.ticket) == (OpenRelay(("",), "p"), host.orders[0].ticket)
+    assert (host.orders[0].opens, closed.ticket) == (OpenRelay(("",), "p", False), host.orders[0].ticket)
     assert bench.master.state.version == version
 
 

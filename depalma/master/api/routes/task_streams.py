@@ -67,15 +67,17 @@ async def connect_program(api: Api, request: web.Request) -> web.StreamResponse:
     """Relays a stream between a program and the port of a host, as `GET /v1/streams/{job}/{visit}` does for a task.
 
     The program chooses `visit` at random. The host answers only while `POST /v1/pilots` keeps the caller's program
-    admitted there, and has one such stream for it. After a connection that was closed, it waits only for 8 s.
+    admitted there, and keeps its newest stream with `values=1` and its newest without. After a connection that was
+    closed, it waits only for 8 s.
     """
     patience_s = _patience_s(request)
     await _confirm_token(api)
     require_upgrade(request)
     agent = _agent(api, request.query.get("host", ""))
     caller = api.caller
-    opens = OpenRelay((caller.name, *caller.submits_for) if caller.proven else ("",), request.match_info["program"])
-    key = repr((opens.users, opens.program, request.match_info["visit"]))
+    users = (caller.name, *caller.submits_for) if caller.proven else ("",)
+    opens = OpenRelay(users, request.match_info["program"], query_flag(request, "values"))
+    key = repr((opens, request.match_info["visit"]))
     # Also behind a proxy a closed connection counts as the program's end: one that lives can compute its values again.
     order = ConnectStream(secrets.token_hex(16), 0, key, patience_s, opens)
     return await _relay(api, request, agent, order, tells_close=True)
@@ -190,7 +192,7 @@ ROUTES = (
           query=frozenset({"host", "patience_s", "direct"}), other_statuses=(101,)),
     Route("GET", "/v1/pilots/{program}/streams/{visit}", Permission.SUBMIT, connect_program, Mode.LEADER,
           "Connect a program to a host through the leader, or resume that (WebSocket)",
-          query=frozenset({"host", "patience_s", "direct"}), other_statuses=(101,)),
+          query=frozenset({"host", "patience_s", "direct", "values"}), other_statuses=(101,)),
     Route("GET", "/v1/agent/streams/{ticket}", Permission.AGENT, connect_agent, Mode.LEADER,
           "Connect the agent's end of a stream (WebSocket)", other_statuses=(101,)),
     Route("DELETE", "/v1/agent/streams/{ticket}", Permission.AGENT, decline, Mode.LEADER,
