@@ -114,6 +114,17 @@ def test_a_new_version_sends_only_what_changed(client: Client, size_bytes: int) 
     assert is_downloaded(client, second)
 
 
+def test_what_hosts_have_is_not_sent_again_while_the_leader_has_a_part(cluster: LocalCluster, client: Client) -> None:
+    data = _random.randbytes(FOR_PEERS)
+    upload(client, data)
+    with pytest.raises(ZeroDivisionError):  # This leaves the masters with a part, as when they are catching up.
+        client._run(blobs.upload_chunks(manifest_of(data), lambda _: bytes(1 // 0), for_masters=True))
+    assert files_of(cluster, data, ".part")
+
+    assert upload(client, data) == 0
+    assert is_downloaded(client, data)
+
+
 @ALL_PLACES
 def test_every_master_serves_ranges(cluster: LocalCluster, client: Client, size_bytes: int) -> None:
     data = _random.randbytes(size_bytes)

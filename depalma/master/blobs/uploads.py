@@ -146,7 +146,9 @@ class Uploads:
         digest, size_bytes, copies = manifest.digest, manifest.size_bytes, self._blobs.copies
         order, is_begun_here = Begin(manifest.encoded, reusable), self._files.has_any_of(digest)
         if is_begun_here or (sender.may_use_masters and self._master_copies().can_take(digest, size_bytes)):
-            if not is_begun_here and (host := await self._first_host(manifest, sender, reusable, hints)):
+            # A master that is only catching up with hosts would have the sender bring the rest once more.
+            stays_here = digest in self._files.sizes or (is_begun_here and not copies.durable_holders(digest))
+            if not stays_here and (host := await self._first_host(manifest, sender, reusable, hints)):
                 try:
                     return host, await host.call(order, _BEGIN_S + size_bytes / _SLOWEST_DISK_BYTES_PER_S)
                 except BadBlob:
