@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
+from depalma.ctl.render.eta import estimate, tasks_text
+from depalma.ctl.render.job_table import remark
 from depalma.master.jobarchive import record
 from depalma.master.scheduler.backfill import end_of
 from depalma.master.state import commands as c
@@ -81,3 +84,12 @@ def test_calls_are_counted_once_and_outlast_snapshots_and_the_archive(bench):
     assert job_view(bench.state, job).reason == "6 of 20 calls failed"
     assert record.view(archived).calls == record.unpack(archived.detail).calls == view.calls
     assert record.view(archived).state == record.unpack(archived.detail).state() == "failed"
+
+
+def test_tables_count_workers_and_calls_and_estimate_no_end(bench):
+    bench.host()
+    job = bench.submit(4, **PILOTS)
+    bench.assign((1, 0, 1), (1, 1, 1))
+    bench.finish((1, 0, 1), calls=CallCounts(1197, 3, ("KeyError: 1",)))
+    view = msgspec.to_builtins(job_view(bench.state, job))
+    assert (tasks_text(view), remark(view), estimate(view, bench.now)) == ("1 worker", "1,200 calls, 3 failed", None)
