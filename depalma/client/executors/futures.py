@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from typing_extensions import TypeVar
 
     from depalma.client.http.connections import ConnectionPool
-    from depalma.client.jobs.task_sequence import TaskSequence
 
     R = TypeVar("R", default=Any)  #: what a function returns
 else:
@@ -379,20 +378,21 @@ class TaskReference(FutureArgument, ItemOfJob):
     It has those members of a `TaskFuture` that a submission looks at.
     """
 
-    def __init__(self, handle: TaskSequence[Any], index: int, key: int) -> None:
-        self._handle = handle
-        self._job = handle.id
+    def __init__(self, handle: Any, index: int, key: int) -> None:
+        self._handle = handle  #: the job's `TaskSequence`
+        self._job: int = handle.id
         self.index = index
         self._key = key
-        self._pending = handle._core.job_futures
-        self._modules = handle._modules
+        self._pending: PendingFutures = handle._core.job_futures
+        self._modules: frozenset[str] = handle._modules
 
     def _as_argument(self) -> Nested:
         return _placeholder(_value_of(self), (self,), self._modules)
 
     def _as_future(self) -> TaskFuture:
         """Returns the future of the task, for a call with `durable=False`, whose program has to fetch the value."""
-        return self._handle._future(self._handle._watched(), self.index)
+        future: TaskFuture = self._handle._future(self._handle._watched(), self.index)
+        return future
 
     def _await_task(self) -> None:
         """Returns at once, since the cluster has the task."""
