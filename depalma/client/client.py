@@ -117,8 +117,8 @@ class Client(
         It returns when the cluster has the job, except in a tight loop: those calls are sent together in the
         background, and `future.job_id` or `flush` waits for that.
 
-        All keywords go to the function, except `durable=False` if its signature has no room for that. The call then
-        skips the log, and ends with this program.
+        All keywords go to the function, except `durable=False` if its signature shows that it takes no such keyword.
+        The call then skips the log, and ends with this program. `executor(durable=False)` does that for any function.
         """
         skips_log = option_checks.takes_out_durable(fn, kwargs)
         option_checks.of_call(fn, kwargs)

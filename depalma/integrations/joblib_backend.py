@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
-from contextlib import suppress
 from typing import Any, Unpack
 from weakref import WeakKeyDictionary
 
@@ -145,9 +144,12 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         """Gives joblib a batch that has ended. A large result is downloaded first, since joblib takes one at a time."""
 
         def download() -> None:
-            with suppress(Exception):  # joblib asks again, and raises the error where the program sees it.
-                future.result()
-            callback(future)
+            loaded: Future[Any] = Future()
+            try:
+                loaded.set_result(future.result())
+            except BaseException as error:  # joblib raises it where the program sees it.
+                loaded.set_exception(error)
+            callback(loaded)
 
         if getattr(future, "_is_large", False):
             self._downloads.submit(download)

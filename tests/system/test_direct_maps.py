@@ -100,6 +100,24 @@ async def test_asyncio_has_the_same(cluster):
         ended = {call.index: call async for call in sizes.as_completed()}
         assert (await ended[1].result(), ended[2].state) == (LARGE, "cancelled")
         assert (await blocks.wait(60)).state == "failed"
-        block = await client.submit(bytes, LARGE, durable=False)
+        block = await client.submit(os.urandom, LARGE, durable=False)
         assert await (await client.submit(len, block, durable=False)) == LARGE
         assert not await sizes.cancel()
+
+
+def test_a_map_takes_the_functions_that_a_durable_one_takes(client):
+    class Model:
+        setups = 0
+
+        def setup(self):
+            self.setups += 1
+
+        def __call__(self, _):
+            return self.setups
+
+    offset = client.submit(abs, -1, durable=False)
+    assert list(client.map(lambda number: number + offset, [1, 2], durable=False).results(60)) == [2, 3]
+    assert set(client.map(Model(), range(6), durable=False).results(60)) == {1}
+    assert list(client.map("operator:neg", [1], durable=False).results(60)) == [-1]
+    assert list(client.map(operator.neg, [1], by_reference=True, durable=False).results(60)) == [-1]
+    assert client.map(abs, [], durable=False).wait(60).state == "succeeded"

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dask import config, local
 from dask.callbacks import Callback, normalize_callback, unpack_callbacks
@@ -20,9 +20,8 @@ from dask.task_spec import Alias
 from depalma.client.executors.futures import MapFuture
 from depalma.shipping.shared_arrays import SHUFFLE_LOSES_ROWS
 
-if TYPE_CHECKING:
-    from depalma.client.executors.executor import Executor
-
+#: An `Executor`, which cannot be named here, since it imports this module.
+Executor = Any
 _DOWNLOADS_AT_ONCE = 4
 #: How the keys begin of the tasks that make the directory of a shuffle on disk: for bags, and for data frames.
 _SHUFFLE_DIRECTORIES = ("partd-", "zpartd-")

@@ -139,10 +139,10 @@ class CallSequence(FutureArgument, Sequence[F]):
     @property
     def state(self) -> str:
         """`running` until all calls have ended; then `succeeded`, or else `cancelled` or `failed`."""
-        states = {call.state for call in self._calls}
-        if "running" in states:
-            return "running"
-        return "failed" if states - {"succeeded", "cancelled"} else min(states, default="succeeded")
+        states = {call.state for call in self._calls} - {"succeeded"}
+        if not states or "running" in states:
+            return "running" if states else "succeeded"
+        return "cancelled" if states == {"cancelled"} else "failed"
 
     def __getattr__(self, name: str) -> NoReturn:
         raise AttributeError(
