@@ -28,7 +28,7 @@ from depalma.agent.workers.messages import (
     receive,
 )
 from depalma.agent.workers.pilot import in_memory
-from depalma.agent.workers.worker_handle import WorkerHandle
+from depalma.agent.workers.worker_handle import WorkerHandle, naming_preparation
 from depalma.model import Payload
 from depalma.model.attempts.pilots import CallCounts, program_of
 from depalma.model.output import tail as output_tail
@@ -113,6 +113,9 @@ class PilotLink:
             outcome = Outcome(*answer.outcome)
             if self.call is None or self.attempt.is_being_ended:  # A call may return early because it is told to end.
                 raise ValueError("no answer is expected")
+            if outcome.error and self.worker.worker_key.isolated:  # Its process may have died in an initializer.
+                runner.read_answers(self.worker)
+                outcome, self.attempt.preparation = naming_preparation(outcome, self.attempt), ""
             result = self._result(answer, outcome, runner.host)
             payload, value = self._take_value(outcome, descriptors, runner, values)
         finally:

@@ -182,7 +182,7 @@ class WorkerHandle:
         """Handles one message, and returns the report if it is one."""
         match message:
             case ("ended", ref, fields, *details):
-                outcome = _naming_preparation(Outcome(*fields), self.sent[ref])
+                outcome = naming_preparation(Outcome(*fields), self.sent[ref])
                 report = self._report(ref, outcome, *details)
                 self.sent[ref].system_exit = None if outcome.system_exit is None else int(outcome.system_exit)
                 del self.sent[ref]  # This fails if it answers for the task of another worker.
@@ -261,7 +261,7 @@ class WorkerHandle:
         self.is_gone.set()
 
 
-def _naming_preparation(outcome: Outcome, attempt: LocalAttempt) -> Outcome:
+def naming_preparation(outcome: Outcome, attempt: LocalAttempt) -> Outcome:
     """Adds to an error that the initializer was running, as when the process of an isolated task has died in it."""
     if not (attempt.preparation and outcome.error):
         return outcome

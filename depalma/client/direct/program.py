@@ -46,7 +46,7 @@ class Program:
     def __init__(self, connections: ConnectionPool) -> None:
         self.name = secrets.token_hex(12)
         self.plan = Plan(self)
-        self.callbacks = ThreadPool(1, "depalma-callbacks")
+        self.callbacks = ThreadPool(1, "depalma-callbacks", linger_s=0.02)
         self.transfers = ThreadPool(16, "depalma-values")
         self.is_closed = False
         self._connections = connections

@@ -35,9 +35,10 @@ def in_background() -> bool:
 
 
 class ThreadPool:
-    """Runs work in order of submission, in up to `size` threads. A thread exits when the queue is empty."""
+    """Runs work in order of submission, in up to `size` threads. A thread exits when it has had none for `linger_s`."""
 
-    def __init__(self, size: int, name: str) -> None:
+    def __init__(self, size: int, name: str, linger_s: float = 0.0) -> None:
+        self._linger_s = linger_s
         self._size = size
         self._name = name
         self._changed = threading.Condition()
@@ -55,6 +56,7 @@ class ThreadPool:
                 raise RuntimeError("the client is closed")
             self._queue.append(work)
             if self._threads >= self._size:
+                self._changed.notify_all()
                 return
             self._threads += 1
         if start_thread(self._work, self._name) is None:
@@ -72,10 +74,10 @@ class ThreadPool:
             self.wait()
 
     def _work(self) -> None:
-        """Runs queued work in one of the pool's threads, and returns when the queue is empty."""
+        """Runs queued work in one of the pool's threads, and returns when no more comes."""
         while True:
             with self._changed:
-                if not self._queue:
+                if not self._changed.wait_for(lambda: self._queue, self._linger_s):
                     self._threads -= 1
                     self._changed.notify_all()
                     return
