@@ -27,7 +27,7 @@ from depalma.agent.scratch.feature import read_argument
 from depalma.agent.scratch.fetch_faults import fault_of
 from depalma.agent.scratch.left_file_fetcher import LeftFileFetcher
 from depalma.agent.scratch.needs import StagedFilesNeed
-from depalma.agent.scratch.scratch_layout import InputFiles, replaced_directories
+from depalma.agent.scratch.scratch_layout import InputFiles, remove_entry, replaced_directories
 from depalma.agent.scratch.staging import StagingDirectory
 from depalma.agent.scripts.start import ScriptFiles
 from depalma.common.blob_files.errors import BadBlob, UnknownBlob
@@ -162,7 +162,8 @@ class AttemptInputs:
                     if attempt.argument.argument_blob:
                         await fetched(attempt.argument.argument_blob)
                     paths = own_paths(spec, read_argument(attempt.argument, self._blobs.cache.directory) or b"")
-                    files.own = await stack.enter_async_context(self._staging.workplace())
+                    files.own = self._staging.unused_path()
+                    stack.push_async_exit(partial(_remove_after_error, files.own))
                     await self._own_files.fetch(tree.digest, paths, files.own)
             if script := script_of(spec):
                 with _errors_about("the script", script.text.digest):
@@ -245,6 +246,11 @@ class AttemptInputs:
         self._deliver(ev.Evicted(ProjectSnapshotNeed(user, digest)))
 
 
+async def _remove_after_error(path: Path, error_type: object, *_: object) -> None:
+    if error_type is not None:
+        await asyncio.to_thread(remove_entry, path)
+
+
 def _checked(outputs: tuple[JobOutput, ...]) -> tuple[JobOutput, ...]:
     """Returns a list of the files of other jobs. Errors: ArchiveError if it says that some cannot be had."""
     for output in outputs:
@@ -312,7 +318,7 @@ class _OwnFiles:
         self._packs = _Recent[bytes](_KEPT_PACKS)
 
     async def fetch(self, digest: str, paths: list[str], directory: Path) -> None:
-        """Writes these paths of a tree into an empty directory. Errors: ArchiveError, BlobUnavailable, OSError."""
+        """Writes these paths of a tree into a new directory. Errors: ArchiveError, BlobUnavailable, OSError."""
         index = await self._indexes.get(
             digest, partial(self._blobs.read_part, digest, partial(read_index, digest=digest))
         )
@@ -321,35 +327,49 @@ class _OwnFiles:
             members = index.members_at(paths)
         except KeyError as error:
             raise ArchiveError(f"{error} is not among the files that the job was submitted with") from None
+        # A change of threads costs more than a small file, so the steps that need the same pack are taken together.
+        steps: list[Callable[[], object]] = [directory.mkdir]
+        last_pack = b""
         try:
             for path, member in sorted(members.items()):
-                await self._write(writer, path, member, index.manifest)
-            await asyncio.to_thread(writer.finish)
+                entry = member.entry
+                if entry.kind == Kind.DIRECTORY:
+                    steps.append(partial(writer.add_directory, path, entry.attributes))
+                elif entry.kind == Kind.LINK:
+                    steps.append(partial(writer.add_link, path, entry.link_text, entry.modified_ns))
+                elif entry.is_large:
+                    steps.append(partial(writer.begin_file, path, entry.attributes, entry.extents))
+                    await _take(steps)
+                    await self._fill(writer, path, member, index.manifest)
+                else:
+                    pack = await self._pack(index.manifest, member.chunks.start)
+                    if last_pack and pack is not last_pack:
+                        await _take(steps)
+                    last_pack, data = pack, packed_file(member, pack)
+                    steps.append(partial(writer.add_file, path, entry.attributes, entry.extents, [data]))
+            await _take([*steps, writer.finish])
         except BadEntry as error:
             raise ArchiveError(str(error)) from error
 
-    async def _write(self, writer: DirectoryWriter, path: str, member: Member, manifest: Manifest) -> None:
-        entry = member.entry
-        if entry.kind == Kind.DIRECTORY:
-            writer.add_directory(path, entry.attributes)
-        elif entry.kind == Kind.LINK:
-            writer.add_link(path, entry.link_text, entry.modified_ns)
-        elif not entry.is_large:
-            pack = await self._pack(manifest, member.chunks.start)
-            await asyncio.to_thread(writer.add_file, path, entry.attributes, entry.extents, [packed_file(member, pack)])
-        else:
-            await asyncio.to_thread(writer.begin_file, path, entry.attributes, entry.extents)
-            start = manifest[member.chunks.start].offset
+    async def _fill(self, writer: DirectoryWriter, path: str, member: Member, manifest: Manifest) -> None:
+        """Writes the chunks of a large file."""
+        start = manifest[member.chunks.start].offset
 
-            async def copy(numbers: list[int], holder: Holder) -> None:
-                async for chunk, data in chunks_of(holder, manifest, numbers):
-                    await asyncio.to_thread(writer.write_part, path, entry.extents, chunk.offset - start, data)
+        async def copy(numbers: list[int], holder: Holder) -> None:
+            async for chunk, data in chunks_of(holder, manifest, numbers):
+                await asyncio.to_thread(writer.write_part, path, member.entry.extents, chunk.offset - start, data)
 
-            for numbers in manifest.batches(member.chunks, _LEG_BYTES):
-                await self._blobs.read_part(manifest.digest, partial(copy, numbers), manifest.size_of(numbers))
+        for numbers in manifest.batches(member.chunks, _LEG_BYTES):
+            await self._blobs.read_part(manifest.digest, partial(copy, numbers), manifest.size_of(numbers))
 
     async def _pack(self, manifest: Manifest, number: int) -> bytes:
         async def read(holder: Holder) -> bytes:
             return b"".join([data async for _, data in chunks_of(holder, manifest, [number])])
 
         return await self._packs.get((manifest.digest, number), partial(self._blobs.read_part, manifest.digest, read))
+
+
+async def _take(steps: list[Callable[[], object]]) -> None:
+    """Runs blocking steps in order in a thread, and empties the list."""
+    await asyncio.to_thread(lambda: [step() for step in steps])
+    steps.clear()

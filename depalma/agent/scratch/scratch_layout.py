@@ -6,7 +6,6 @@ name fail the task. All of this blocks, and is to be called in a thread.
 
 from __future__ import annotations
 
-import contextlib
 import os
 import posixpath
 import shlex
@@ -73,9 +72,13 @@ class ScratchLayout:
         files = self._files
         if files.source is not None:
             self._add_project(str(files.source))
-        self._add_inputs()
+        if files.inputs is not None or files.start_in != ".":
+            self._add_inputs()
+        elif files.own is None:
+            self._top.mkdir(exist_ok=True)
         if files.own is not None:
-            (self._spare / files.start_in).parent.mkdir(parents=True, exist_ok=True)
+            if files.start_in != ".":
+                (self._spare / files.start_in).parent.mkdir(parents=True, exist_ok=True)
             files.own.rename(self._spare / files.start_in)
             self._merge(_Source("the task's own input", "--input PATH=NAME"))
         for output, archive in files.job_outputs:
@@ -149,6 +152,10 @@ class ScratchLayout:
 
     def _merge(self, source: _Source) -> None:
         """Moves the files of a source from the spare to the scratch directory. Errors: ArchiveError for a clash."""
+        if not os.path.lexists(self._top):
+            self._owners = dict.fromkeys((found.name for found in walker.walk(str(self._spare))), source)
+            os.rename(self._spare, self._top)
+            return
         for path in list(merging.conflicts(self._spare, self._top)):
             name = str(path.relative_to(self._top))
             owner = self._owners.get(name, _PROJECT)
@@ -220,9 +227,12 @@ def restore_links(former: Path, restored: Path, *, is_own: bool) -> None:
 
 def remove_entry(path: Path) -> None:
     """Removes a directory, a file or a link, as far as that is possible."""
-    remove_recursively(path)
-    with contextlib.suppress(OSError):
-        path.unlink()
+    try:
+        os.unlink(path)
+    except FileNotFoundError:
+        pass
+    except OSError:
+        remove_recursively(path)
 
 
 def leads_out(found: walker.Found) -> bool:

@@ -12,14 +12,13 @@ staged/JOB.TASK.ATTEMPT.rest    what is left of its scratch directory when all t
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import json
 import os
 import re
 import tempfile
 import threading
-from collections.abc import AsyncIterator, Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -62,6 +61,17 @@ class _Given(NamedTuple):
         """Returns whether an entry is unchanged, or is what Python has compiled from the snapshot."""
         return _version(found) in self.versions or (self.has_project_files and "__pycache__" in found.name.split("/"))
 
+    def without(self, names: Container[str]) -> _Given:
+        """Returns the rest, if the files of these names may have changed."""
+        return self._replace(versions={version for version in self.versions if version[0] not in names})
+
+
+class _Ended(NamedTuple):
+    """What an ended attempt has in its directory. The paths of the entries are no longer valid."""
+
+    entries: list[Found]
+    given: _Given  #: without the inputs whose contents it has changed
+
 
 class _Committed(NamedTuple):
     """The files of an attempt's last checkpoint."""
@@ -80,13 +90,15 @@ class StagingDirectory:
 
     def __init__(self, root: Path, *, in_use: bool = False) -> None:
         self._root = root / "staged"
+        self._real_root = os.path.realpath(self._root)
         self._output = root / "output"
         #: A regular expression for where tasks have their scratch directories, in sandboxes and outside of them.
         roots = "|".join(map(re.escape, (str(root), os.path.realpath(root))))
         in_slot = rf"({roots})(/[^/]+/[^/]+/work)?/scratch/[^/]+(/{SCRATCH_NAME}(\.project)?)?"
         self._scratch = f"{in_slot}|{re.escape(scratch_links.DIRECTORY)}/[^/]+"
         self._committed: dict[AttemptRef, _Committed] = {}
-        self._input_hashes: dict[AttemptRef, Hashes] = {}  #: until they are compared, after the attempt has ended
+        self._input_hashes: dict[AttemptRef, Hashes] = {}  #: to detect writes that leave size and time unchanged
+        self._ended: dict[AttemptRef, _Ended] = {}
         self._packed: dict[AttemptRef, set[_Version]] = {}  #: outputs that the cluster does not have yet
         self._stored: dict[AttemptRef, set[_Version]] = {}  #: outputs that it has
         self.kept_bytes = 0  #: of all files that attempts have left
@@ -97,28 +109,29 @@ class StagingDirectory:
             remove_recursively(self._root)
         self._root.mkdir(mode=0o700, parents=True, exist_ok=True)
 
-    @contextlib.asynccontextmanager
-    async def workplace(self) -> AsyncIterator[Path]:
-        """Provides a temporary directory from which files can be moved into a scratch directory. Errors: OSError."""
-        place = Path(await asyncio.to_thread(tempfile.mkdtemp, prefix=".", dir=self._root))
-        try:
-            yield place
-        finally:
-            await asyncio.to_thread(remove_recursively, place)
+    def unused_path(self) -> Path:
+        """Returns a path that `sweep` leaves alone, for files on their way to a scratch directory. Does not block."""
+        return self._root / f".{os.urandom(8).hex()}"
 
     def place_files(self, files: InputFiles, ref: AttemptRef) -> None:
         """Makes the scratch directory of an attempt. Errors: ArchiveError, OSError."""
         target = self._root / name_of(ref)
-        remove_recursively(target)
-        with tempfile.TemporaryDirectory(prefix=".", dir=self._root) as name:
-            building = Path(name)
-            ScratchLayout(files, building / "scratch", building / "next").build()
-            (building / "scratch").rename(target)
+        top, spare = self.unused_path(), self.unused_path()
+        try:
+            ScratchLayout(files, top, spare).build()
+            remove_entry(target)
+            top.rename(target)
+        except BaseException:
+            remove_entry(top)
+            remove_entry(spare)
+            raise
         target.chmod(0o700)
+        entries, snapshot = list(walker.walk(str(target))), files.source
         # Unlike msgspec, `json` can hold names that are not UTF-8.
-        versions = list(map(_version, walker.walk(str(target))))
-        self._given_file(ref).write_text(json.dumps([versions, files.source is not None]))
-        self._input_hashes[ref] = _hash_inputs(target, files.source)
+        self._given_file(ref).write_bytes(json.dumps([list(map(_version, entries)), snapshot is not None]).encode())
+        # The files of a project are not hashed: reading thousands of them twice would slow every short task.
+        inputs = (one for one in entries if not (snapshot and os.path.lexists(f"{snapshot}/{one.name}")))
+        self._input_hashes[ref] = content_hashes.of_files(inputs)
 
     def _given_file(self, ref: AttemptRef) -> Path:
         return self._root / f"{name_of(ref)}.given"
@@ -131,13 +144,21 @@ class StagingDirectory:
             return _Given(set(), has_project_files=False)
         return _Given(set(map(tuple, versions)), has_project_files)
 
-    def _given_at_end(self, ref: AttemptRef) -> _Given:
-        """Returns what an ended attempt has started with, without the inputs whose contents it has changed."""
-        given, hashes = self._given(ref), self._input_hashes.pop(ref, {})
-        rewritten = self._rewritten(ref, hashes, given.versions)
-        # The others need not be read again by the next call.
-        self._input_hashes[ref] = {name: hashes[name] for name in rewritten}
-        return given._replace(versions={version for version in given.versions if version[0] not in rewritten})
+    def _look_at_end(self, ref: AttemptRef) -> _Ended:
+        """Walks an ended attempt's directory, compares its inputs, and notes both for `_clear`. Errors: OSError."""
+        given, hashes, entries = self._given(ref), self._input_hashes.get(ref, {}), []
+
+        def seeming_inputs() -> Iterator[Found]:
+            for found in scratch_walk.readable(str(self.ended(ref))):
+                entries.append(found)
+                if found.name in hashes and _version(found) in given.versions:
+                    yield found
+
+        rewritten = dict(hashes.items() - content_hashes.of_files(seeming_inputs()).items())
+        ended = _Ended(entries, given.without(rewritten))
+        if entries:  # An empty directory is not cleared.
+            self._ended[ref] = ended
+        return ended
 
     def _rewritten(self, ref: AttemptRef, hashes: Hashes, versions: set[_Version]) -> set[str]:
         """Returns the hashed files that an ended attempt has changed. Only those that look unchanged are read."""
@@ -253,7 +274,7 @@ class StagingDirectory:
         archive = self._root / f"{name_of(ref)}.outputs"
         try:
             with open(archive, "wb") as file:
-                task_files.write_archive(members.items(), file, os.path.realpath(directory))
+                task_files.write_archive(members.items(), file, f"{self._real_root}/{directory.name}")
         except BaseException:
             archive.unlink(missing_ok=True)  # at once, since the disk may be full
             raise
@@ -262,10 +283,8 @@ class StagingDirectory:
 
     def _outputs(self, ref: AttemptRef, globs: tuple[str, ...]) -> task_files.Outputs:
         """Returns the selection of an ended attempt's files that its job's output patterns name."""
-        directory = str(self.ended(ref))
-        outputs = task_files.Outputs(
-            directory, scratch_walk.readable(directory), self._scratch, self._given_at_end(ref).includes
-        )
+        entries, given = self._look_at_end(ref)
+        outputs = task_files.Outputs(str(self.ended(ref)), entries, self._scratch, given.includes)
         outputs.add_matching(globs)
         return outputs
 
@@ -352,17 +371,24 @@ class StagingDirectory:
         wanted = named | self._rewritten(ref, hashes, checkpoint.versions)
         committed = {version for version in checkpoint.versions if version[0] not in wanted}
         elsewhere = self._stored.pop(ref, set()) | committed
-        target = leftover_files.directory_of(self._output, ref)
-        given = self._given_at_end(ref)
-        self._input_hashes.pop(ref, None)
+        with contextlib.suppress(OSError):  # The task has left no directory.
+            if self._input_hashes.get(ref) and ref not in self._ended:
+                self._look_at_end(ref)
+        ended, hashed = self._ended.pop(ref, None), self._input_hashes.pop(ref, {})
+        given = ended.given if ended else self._given(ref).without(hashed)
 
         def is_unwanted(entry: Found) -> bool:
             if entry.is_directory and entry.name == checkpoint.directory:  # A finished program may have emptied it.
                 return not entry.problem
             return given.includes(entry) or _version(entry) in elsewhere
 
-        found = leftover_files.keep(str(directory), target, is_unwanted, self._scratch, named)
-        self.kept_bytes += leftover_files.kept_bytes(target)
+        if ended and all(map(is_unwanted, ended.entries)):
+            blocks = sum(entry.status.st_blocks for entry in ended.entries if not entry.is_directory)
+            found = DirectoryReport(disk_bytes=blocks * 512)
+        else:
+            target = leftover_files.directory_of(self._output, ref)
+            found = leftover_files.keep(str(directory), target, is_unwanted, self._scratch, named)
+            self.kept_bytes += leftover_files.kept_bytes(target)
         with contextlib.suppress(OSError):  # Under its old name, the rest would be taken for that of an interruption.
             move(str(directory), str(directory.with_suffix(".rest")))
         remove_entry(directory)  # if it could not be moved
@@ -374,7 +400,7 @@ class StagingDirectory:
 
         Other names are of inputs that another thread is unpacking: they get their name when they are complete.
         """
-        for versions in (self._committed, self._input_hashes, self._packed, self._stored):
+        for versions in (self._committed, self._input_hashes, self._ended, self._packed, self._stored):
             for ref in list(versions):
                 if ref not in live:
                     versions.pop(ref, None)
@@ -387,17 +413,6 @@ class StagingDirectory:
             if attempt is not None and attempt not in live and attempt not in self._clearing:
                 self.keep_interrupted(attempt)
                 remove_entry(directory)
-
-
-def _hash_inputs(scratch: Path, snapshot: Path | None) -> Hashes:
-    """Hashes an attempt's input files, to detect writes that leave size and time unchanged.
-
-    Files of the project snapshot are skipped: reading thousands of them twice would slow every short task.
-    """
-    entries = walker.walk(str(scratch))
-    return content_hashes.of_files(
-        one for one in entries if not (snapshot and os.path.lexists(f"{snapshot}/{one.name}"))
-    )
 
 
 def _version(found: Found) -> _Version:
