@@ -301,7 +301,9 @@ class BlobCache:
         if len(self._entries) - len(self.chunked.sizes) > MOST_CACHED:
             counted = self._entries.keys() - self.chunked.sizes - self.notes.newest()
             counted -= self.needed_checkpoints()
-            excess, until_s = len(counted) - MOST_CACHED, time.monotonic() + _EVICT_FOR_S
+            # A tenth more goes, or each task with a small output would have all of them sorted.
+            excess = len(counted) - MOST_CACHED * 9 // 10 if len(counted) > MOST_CACHED else 0
+            until_s = time.monotonic() + _EVICT_FOR_S
             for digest in sorted(counted, key=lambda d: self._entries[d].used_at):
                 if excess <= 0:
                     return
