@@ -31,7 +31,8 @@ def used_ms(kinds: dict[psutil.Process, str]) -> Counter[str]:
     found: Counter[str] = Counter()
     for process, kind in kinds.items():
         if kind in ("agent", "leader", "follower", "monitor"):
-            found[kind] += round(1000 * sum(process.cpu_times()[:2]))
+            with contextlib.suppress(psutil.NoSuchProcess):  # a passing child of a daemon
+                found[kind] += round(1000 * sum(process.cpu_times()[:2]))
     return found
 
 
@@ -49,7 +50,9 @@ def measure(tasks: int) -> None:
         def show(work: str, used: dict[str, float]) -> None:
             note = ", ".join(f"{kind} {used[kind]:.1f} ms" for kind in sorted(used)).replace("follower", "followers")
             others = {"without files": plain["agent"] + plain["leader"]}
-            print_row(f"{work}: agent and leader", "ms", used["agent"] + used["leader"], others, note=note)
+            print_row(
+                f"{work}: processor time of agent and leader", "ms", used["agent"] + used["leader"], others, note=note
+            )
 
         Path("in").mkdir()
         for number in range(tasks):

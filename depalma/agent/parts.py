@@ -246,6 +246,7 @@ class AgentParts:
             tails,
             self._deliver,
             partial(may_wait_for_room, self._core),
+            lambda: bool(self._core.executors.waiting),
         )
 
     def _make_code_reconciler(self) -> CodeReconciler:

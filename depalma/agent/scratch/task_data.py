@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 
 from depalma.agent.blobs.blob_transfer import BlobLost, BlobTransfer, BlobUnavailable, NoRoomYet
+from depalma.agent.blobs.small_uploads import SmallUploads
 from depalma.agent.code.log_replay import CodeLogReplay
 from depalma.agent.core import events as ev
 from depalma.agent.core.needs import BlobNeed, CodeNeed, Need
@@ -43,7 +44,9 @@ class TaskData:
         tails: OutputTails,
         deliver: Callable[[ev.AnyEvent], None],
         may_wait_for_room: Callable[[AttemptRef], bool],
+        is_busy: Callable[[], bool],
     ) -> None:
+        self._small = SmallUploads(blobs, is_busy)
         self._may_wait_for_room = may_wait_for_room
         self._blobs = blobs
         self._code = code
@@ -156,18 +159,18 @@ class TaskData:
         outputs = await self._blobs.adopt(packed_outputs, is_own=True) if packed_outputs else None
         if outputs is not None:
             pins.enter_context(self._blobs.cache.pinned(outputs.digest))
-            durable.append(outputs.digest)
+            durable.append(outputs)
         result = await self._adopt_result(action) if action.digest else None
         if result is not None:
             pins.enter_context(self._blobs.cache.pinned(result.digest))
             if action.durable or not is_chunked(result.digest):
-                durable.append(result.digest)
+                durable.append(result)
         await self._make_durable(action, durable)
         if outputs is not None:
             self._staging.note_outputs_stored(action.attempt)
         return outputs, result
 
-    async def _make_durable(self, action: ev.Upload, digests: list[str]) -> None:
+    async def _make_durable(self, action: ev.Upload, blobs: list[Payload]) -> None:
         """Uploads an attempt's blobs, and waits, with a warning for the user, while the store is full.
 
         Each try offers all blobs again, which renews the grace period of those that were stored first.
@@ -176,8 +179,9 @@ class TaskData:
         try:
             while True:
                 try:
-                    for digest in digests:
-                        await self._blobs.upload(digest, awaits_hosts=False)
+                    for blob in blobs:
+                        if not await self._small.store(blob):
+                            await self._blobs.upload(blob.digest, awaits_hosts=False)
                     return
                 except NoRoomYet as error:
                     if not self._may_wait_for_room(action.attempt):

@@ -72,6 +72,7 @@ _HEAD_TIMEOUT = aiohttp.ClientTimeout(total=2.0, sock_connect=1.0)
 _TABLES = 4096
 #: Where a master says which of some blobs it has.
 HELD_PATH = "/internal/held-blobs"
+SMALL_PATH = "/internal/small-blobs"
 
 
 class BlobService:
@@ -270,6 +271,24 @@ class BlobService:
         digest = await self.store.digest_of(data)
         await self.put(_once(data), digest)
         return digest
+
+    async def put_small(self, contents: Mapping[str, bytes]) -> None:
+        """Like `put` for several blobs, by their digests, with one request to each peer."""
+
+        async def send(peer: str, _: str) -> bool:
+            has_stored = await self.ask_peer(peer, SMALL_PATH, msgspec.msgpack.encode(contents)) is not None
+            for digest in contents if has_stored else ():
+                self._note_holder(digest, peer)
+            return has_stored
+
+        await self.put_small_here(contents)
+        for digest in contents:  # One round is enough for all, unless it fails.
+            await self._until_majority(digest, send, self._peers.keys())
+            await self.ensure_majority(digest)
+
+    async def put_small_here(self, contents: Mapping[str, bytes]) -> None:
+        """Like `put_here` for several blobs, by their digests."""
+        await asyncio.gather(*(self.put_here(_once(data), digest) for digest, data in contents.items()))
 
     async def ensure_majority(self, digest: str) -> int:
         """Makes a blob durable, on a majority of masters or else on enough hosts, and returns its size.

@@ -10,12 +10,13 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import aiohttp
+import msgspec
 import pytest
 from aiohttp import web
 
 from depalma import items
 from depalma.deploy.local.directory import free_ports
-from depalma.master.blobs.service import TRUST_S, BadBlob, BlobService, BlobStore, NoMajority, UnknownBlob
+from depalma.master.blobs.service import SMALL_PATH, TRUST_S, BadBlob, BlobService, BlobStore, NoMajority, UnknownBlob
 from tests.support.one_master import eventually
 
 TOKEN = "m" * 64
@@ -28,7 +29,7 @@ async def once(data: bytes) -> AsyncIterator[bytes]:
 
 
 class Node:
-    """One master's blobs and the two routes that its peers use."""
+    """One master's blobs and the routes that its peers use."""
 
     def __init__(self, name: str, directory: Path, port: int, peers: dict[str, str]) -> None:
         self.name = name
@@ -40,6 +41,7 @@ class Node:
     async def start(self) -> None:
         app = web.Application(client_max_size=2**30)
         app.router.add_route("*", "/internal/blobs/{digest}", self._serve)
+        app.router.add_post(SMALL_PATH, self._store_small)
         self._runner = web.AppRunner(app, shutdown_timeout=0.1)
         await self._runner.setup()
         await web.TCPSite(self._runner, "127.0.0.1", self.port).start()
@@ -52,6 +54,11 @@ class Node:
     async def close(self) -> None:
         await self.stop()
         await self.blobs.close()
+
+    async def _store_small(self, request: web.Request) -> web.StreamResponse:
+        self.requests.append(request.method)
+        await self.blobs.put_small_here(msgspec.msgpack.decode(await request.read()))
+        return web.Response()
 
     async def _serve(self, request: web.Request) -> web.StreamResponse:
         self.requests.append(request.method)
@@ -91,6 +98,24 @@ async def test_put_returns_when_a_majority_has_it(nodes: list[Node]) -> None:
     assert await nodes[0].blobs.put(once(DATA), DIGEST)
     assert holders(nodes) >= 2
     assert not await nodes[0].blobs.put(once(DATA), DIGEST)
+
+
+async def test_small_blobs_reach_a_majority_in_one_request(nodes: list[Node]) -> None:
+    contents = {DIGEST: DATA} | {hashlib.sha256(data).hexdigest(): data for data in (b"", b"a", b"b")}
+    await nodes[2].stop()
+    await nodes[0].blobs.put(once(DATA), DIGEST)  # The first of them needs no request.
+    await nodes[0].blobs.put_small(contents)
+    assert nodes[1].requests == ["PUT", "POST"]
+    assert all(node.blobs.path(digest).read_bytes() == data for node in nodes[:2] for digest, data in contents.items())
+
+
+async def test_small_blobs_need_a_majority_and_their_own_digests(nodes: list[Node]) -> None:
+    with pytest.raises(BadBlob, match="SHA-256"):
+        await nodes[0].blobs.put_small({DIGEST: b"other bytes"})
+    await nodes[1].stop()
+    await nodes[2].stop()
+    with pytest.raises(NoMajority, match="1 of 3 masters"):
+        await nodes[0].blobs.put_small({DIGEST: DATA})
 
 
 async def test_put_works_with_a_minority_down(nodes: list[Node]) -> None:

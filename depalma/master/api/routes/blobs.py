@@ -19,14 +19,17 @@ from depalma.master.api.plain_uploads import ADMISSION_PATH, AdmissionRequest, P
 from depalma.master.api.problems import Problem
 from depalma.master.api.request_parsing import BodyDecoder, query_choice
 from depalma.master.api.route import Mode, Permission, Route
-from depalma.master.api.schemas import BlobStored
+from depalma.master.api.schemas import BlobStored, Empty
 from depalma.master.api.submission import check_digest
 from depalma.master.blobs.readers import is_restricted, not_readable
+from depalma.master.blobs.service import SMALL_PATH
+from depalma.model.data.attachments import Digest
 from depalma.model.data.digests import is_chunked
 from depalma.model.data.manifests import Bytes
 from depalma.model.protocols.agents import HOST_HEADER
 
 _ADMISSION = BodyDecoder(AdmissionRequest)
+_SMALL = BodyDecoder(dict[Digest, bytes])
 
 
 async def put(api: Api, request: web.Request) -> web.StreamResponse:
@@ -51,6 +54,18 @@ async def put_here(api: Api, request: web.Request) -> web.StreamResponse:
     digest = digest_in(request)
     new = await api.services.blobs.put_here(_chunks(api, request), digest, spare=True)
     return _stored(api, request, digest, new)
+
+
+async def put_small(api: Api, request: web.Request) -> web.StreamResponse:
+    """Stores small blobs, by their SHA-256, and answers when a majority of masters has all of them on disk."""
+    await api.services.blobs.put_small(await api.parsed(request, _SMALL))
+    return api.reply(request, Empty())
+
+
+async def put_small_here(api: Api, request: web.Request) -> web.StreamResponse:
+    """Stores small blobs on this master."""
+    await api.services.blobs.put_small_here(await api.parsed(request, _SMALL))
+    return api.reply(request, Empty())
 
 
 async def get(api: Api, request: web.Request) -> web.StreamResponse:
@@ -174,6 +189,10 @@ def _routes(path: str, public: bool) -> tuple[Route, ...]:
 ROUTES = (
     *_routes("/v1/blobs/{digest}", True),
     *_routes("/internal/blobs/{digest}", False),
+    Route("POST", "/v1/agent/small-blobs", Permission.AGENT, put_small, Mode.LOCAL,
+          "Store several small blobs on a majority of masters", body=_SMALL, returns=Empty),
+    Route("POST", SMALL_PATH, Permission.MASTER, put_small_here, Mode.LOCAL,
+          "Store several small blobs on this master", body=_SMALL, returns=Empty),
     Route("POST", ADMISSION_PATH, Permission.MASTER, admit, Mode.LOCAL, "Count an upload towards its user's quota",
           body=_ADMISSION, returns=str),
 )  # fmt: skip
