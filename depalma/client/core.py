@@ -28,19 +28,18 @@ from depalma.client.process.weak_list import WeakList
 from depalma.client.project.client_projects import ClientProjects
 from depalma.client.results import download as result_download
 from depalma.client.results.stream import ResultStream
-from depalma.client.results.task_outcome import Downloaded
 from depalma.client.submission import sources
 from depalma.client.submission.single_calls import SingleCalls
 from depalma.client.submission.specs import PreparedJob
 from depalma.errors import DepalmaError
 from depalma.model import Payload
-from depalma.model.protocols.results import TaskResult
 from depalma.model.task_states import UNFINISHED_STATES
 from depalma.model.text.id_lists import ids_text
 from depalma.shipping import large_data
 from depalma.shipping.results import Data
 
 if TYPE_CHECKING:
+    from depalma.client.direct.program import Program
     from depalma.client.forwarding.forwarder import Forwarder
 
 T = TypeVar("T")
@@ -110,6 +109,7 @@ class ClientCore:
         self.submitted: deque[int] = deque(maxlen=_REMEMBERED_JOBS)  #: the newest jobs that outlive the program
         self.forwarders: set[Forwarder] = set()
         self.executor_jobs: WeakList[OpenJob] = WeakList()
+        self.programs: dict[str, Program] = {}  #: the calls that skip the log, by user
 
     def request(self, request: Request, *, deadline_s: float | None = None) -> Response:
         """Returns the answer to a request, which is sent after all single calls that were submitted before it."""
@@ -133,6 +133,7 @@ class ClientCore:
                 job.close()
                 while not job.flush(_CLOSE_S) and job.pending.unsent() and not in_background():
                     pass
+            self._end_direct_calls()
             self.cancellations.wait(_CLOSE_S)
             self.stream.notices.echo.finish()
             self.submitted.extend(self.single_calls.pending.jobs())
@@ -144,6 +145,13 @@ class ClientCore:
         finally:
             self._finalizer()
             large_data.recent.forget()
+
+    def _end_direct_calls(self) -> None:
+        """Fails the unfinished calls that skip the log, closes the jobs of their pilots, and leaves their hosts."""
+        for program in self.programs.values():
+            program.stop(keeps_values=not is_ctrl_c(sys.exception()))
+        if self.programs and not in_background():
+            self.flush(_CLOSE_S, close_jobs=True)
 
     def run(self, call: ApiCall[T]) -> T:
         """Drives an `ApiCall` over this client's connections, and returns its value."""
@@ -195,11 +203,11 @@ class ClientCore:
         """Returns the bytes of a payload, from the cluster if they are not inline."""
         return self.run(result_download.blob(payload))
 
-    def download(self, job: int, result: TaskResult, timeout_s: float | None = None) -> Downloaded:
-        """Returns a result with its bytes, also after `close`: a future that is done has to give its value."""
-        if result.result is None or not result.result.digest:
-            return Downloaded(result, result.result.inline if result.result else None)
-        call = result_download.download(job, result, timeout_s)
+    def download(self, payload: Payload | None, _timeout_s: float | None = None) -> Data | None:
+        """Returns the bytes of a result, also after `close`: a future that is done has to give its value."""
+        if payload is None or not payload.digest:
+            return payload.inline if payload is not None else None
+        call = result_download.blob(payload)
         if not self.closed:
             return self.run(call)
         with self.connections.temporary() as pool:
@@ -268,6 +276,8 @@ class ClientCore:
         """Gives a forked child connections, threads and jobs of its own."""
         for futures in (*self.pending(), self.job_futures):
             futures.of_parent = True
+        for program in self.programs.values():
+            program.after_fork()
         self.connections.after_fork()
         self.stream.after_fork()
         self._begin_in_process()

@@ -15,14 +15,13 @@ from __future__ import annotations
 import itertools
 import pickle
 import threading
-import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, InvalidStateError
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 from depalma.client.functions import ItemOfJob
-from depalma.client.results.task_outcome import Downloaded, pool_error, value_of
+from depalma.client.results.task_outcome import pool_error, value_of
 from depalma.errors import DepalmaError, JobCancelled
 from depalma.model import Payload
 from depalma.model.protocols.results import TaskResult
@@ -44,13 +43,14 @@ else:
 
 #: A result of this size that is an argument of another call is downloaded only if the program asks for it.
 _INTERMEDIATE_BYTES = 1 << 20
-_keys = itertools.count()
+#: Returns what names a future, or another value, in the calls of this process.
+new_key = itertools.count().__next__
 
 #: Runs `then(data)` with a payload's bytes (None without payload), in another thread if they must be fetched;
 #: or `fail(error)` if they cannot be had.
 WithData = Callable[[Payload | None, Callable[[Data | None], None], Callable[[BaseException], None]], None]
-#: Takes a job, the result of one of its tasks and a timeout, and returns the result with its bytes.
-Download = Callable[[int, TaskResult, float | None], Downloaded]
+#: Returns the bytes of a payload; None without payload. A value that is computed again may exceed the timeout.
+Download = Callable[[Payload | None, float | None], Data | None]
 
 
 class ResultFetcher(Protocol):
@@ -67,8 +67,8 @@ class _RemoteValue:
     """The value of a future that is done, which stays on the cluster until the program asks for it."""
 
     def __init__(self, job: int, result: TaskResult, download: Download, *, original: bool) -> None:
-        self._download = partial(download, job, result)
-        self._job = job
+        self._download = download
+        self._job, self._result = job, result
         self._original = original  #: errors are those that the function raised, and not JobFailed
         self._values: list[Any] = []  #: Threads that ask at once each download it, and all return the first.
 
@@ -78,8 +78,8 @@ class _RemoteValue:
         After an error the next call tries again.
         """
         if not self._values:
-            result, data = self._download(timeout_s)
-            value, error = _unpickled(self._job, result, data, self._original)
+            data = self._download(self._result.result, timeout_s)
+            value, error = _unpickled(self._job, self._result, data, self._original)
             if error is not None:
                 raise error
             self._values.append(value)
@@ -157,6 +157,7 @@ class TaskFuture(Future[R], FutureArgument):
     _small_result = b""  #: the pickle of its value, if that came inline
     _is_argument = False
     _refusal: BaseException | None = None  #: why its call could not be submitted
+    _direct: Any = None  #: the `Handle` of a call that skips the log (direct/direct_job.py)
 
     def __init__(self, cancel_remotely: Callable[[int, int], None] | None = None) -> None:
         super().__init__()
@@ -164,7 +165,7 @@ class TaskFuture(Future[R], FutureArgument):
         self.host = ""
         self.attempt = 0
         self._job = 0
-        self._key = next(_keys)  #: what the pickles of other calls name it by
+        self._key = new_key()  #: what the pickles of other calls name it by
         self._pending: PendingFutures | None = None
         self._cancel_remotely = cancel_remotely
         self.add_done_callback(_follow_cancellation)
@@ -190,20 +191,19 @@ class TaskFuture(Future[R], FutureArgument):
 
     def running(self) -> bool:
         """Returns whether the cluster has the task, queued or on a host."""
-        return bool(self._job) and not self.done()
+        return bool(self._job or self._direct) and not self.done()
 
     def result(self, timeout: float | None = None) -> R:
         """Returns what the function returned. Errors: the task's, CancelledError, TimeoutError.
 
-        A large value is downloaded only now if the future is a job's, an argument of another call, or not `durable`.
+        A large value is downloaded only now if the future is a job's, or an argument of another call.
         """
         self._refuse_parents()
-        began = time.monotonic()
         try:
             value = super().result(timeout)
             if type(value) is _RemoteValue:
                 remote: Any = value
-                value = remote.get(None if timeout is None else began + timeout - time.monotonic())
+                value = remote.get(timeout)
             return value
         finally:
             del self  # or the traceback of its exception would keep it alive
@@ -221,6 +221,8 @@ class TaskFuture(Future[R], FutureArgument):
         """
         from depalma.client import replay  # Few programs need it.
 
+        if self._direct is not None:
+            raise DepalmaError("a call with durable=False is not stored, so call its function here yourself")
         if self._await_task() is not None or self._pending is None:
             raise DepalmaError("the cluster has not got this call, so it cannot be run here") from self._refusal
         value: R = replay.run_here(self._pending.connections, self.task_id)
@@ -257,7 +259,7 @@ class TaskFuture(Future[R], FutureArgument):
         if payload is not None and result.state == "succeeded":
             self._small_result = payload.inline
             is_intermediate = self._is_argument and payload.size_bytes >= _INTERMEDIATE_BYTES
-            if download is not None and (result.on_host_only or is_intermediate):
+            if download is not None and payload.digest and (is_intermediate or self._direct is not None):
                 self._leave_remote(result, download, original)
                 return
         with_data(payload, partial(self._arrived, result, original), self.fail)
@@ -279,9 +281,13 @@ class TaskFuture(Future[R], FutureArgument):
 
         A small value that has arrived already is embedded, so that the other task need not depend on this one.
         """
-        if self._small_result and repeatable.future_keys.get() is None:
+        if self._small_result and self._direct is None and repeatable.future_keys.get() is None:
             return _result_of_task(Packed(self._small_result), self._modules)
         return _placeholder(_value_of(self), (self,), self._modules)
+
+    def _as_future(self) -> TaskFuture:
+        """Returns itself, as a `TaskReference` returns the future of its task."""
+        return self
 
     def _await_task(self) -> BaseException | None:
         """Waits until the cluster has this future's task, and returns None.
@@ -419,6 +425,8 @@ def _follow_cancellation(future: Any) -> None:
     """
     if future.cancelled():
         future._tell_cancelled()
+        if future._direct is not None:
+            future._direct.cancel()
         future.set_running_or_notify_cancel()  # wakes `wait` and `as_completed`
         if future._pending is not None:
             future._pending.discard(future)
@@ -450,12 +458,8 @@ class MapFuture(TaskFuture[Any]):
 
         Errors: as `result`.
         """
-        began = time.monotonic()
-        arrived = self.result(timeout_s)
-        if callable(arrived):
-            arrived = arrived(None if timeout_s is None else began + timeout_s - time.monotonic())
-        result, data = arrived
-        value, error = _unpickled(self._job, result, data, True)
+        result, data = self.result(timeout_s)
+        value, error = _unpickled(self._job, result, data(timeout_s) if callable(data) else data, True)
         if error is not None:
             raise error
         return value
@@ -466,7 +470,7 @@ class MapFuture(TaskFuture[Any]):
 
     def _leave_remote(self, result: TaskResult, download: Download, original: bool) -> None:
         """Completes the future with a function that downloads the result, which `take` calls."""
-        self._complete(self.set_result, partial(download, self._job, result))
+        self._complete(self.set_result, (result, partial(download, result.result)))
 
 
 class JobTaskFuture(TaskFuture[R]):

@@ -25,6 +25,7 @@ from depalma.master.leader.host_reconciler import HostReconciler
 from depalma.master.leader.kept_files import KeptFiles
 from depalma.master.leader.kept_workers import end_private_workers, unneeded_workers
 from depalma.master.leader.leases import Leases
+from depalma.master.leader.programs import Programs
 from depalma.master.leader.retention import JobRetention
 from depalma.master.leader.reuse.service import ReuseService
 from depalma.master.leader.stalls import IdleJobs, LaggingHosts
@@ -66,7 +67,8 @@ class LeaderServices:
         self._host_reconciler = HostReconciler(context, self.sessions)
         self._lagging_hosts = LaggingHosts(context.config.settings.code_lag_s, context.config.settings.code_kick_s)
         self.host_capacity = HostCapacity(context, self.sessions)
-        self._dispatch_loop = DispatchLoop(context, self.sessions, self.host_capacity)
+        self.programs = Programs(context)
+        self._dispatch_loop = DispatchLoop(context, self.sessions, self.host_capacity, self.programs)
         self.sessions.on_capacity = self._dispatch_loop.wake
         self._job_retention = JobRetention(context)
         self.reuse = ReuseService(context, self.sessions.queries)
@@ -82,6 +84,7 @@ class LeaderServices:
         self._context.rates.begin()
         self._host_reconciler.begin()
         self.sessions.health.begin()
+        self.programs.begin()
         checkpoint_search = self.sessions.review.missing_data.search
         checkpoint_search.begin()
         self._tasks = [
@@ -119,6 +122,7 @@ class LeaderServices:
         self._webhook_deliveries.end()
         self._file_tasks.end()
         self.kept_files.end()
+        self.programs.end()
         self.sessions.close_all()
 
     def _ended(self, task: asyncio.Task[None]) -> None:
@@ -169,6 +173,7 @@ class LeaderServices:
                 self.sessions.environments.wake()
             self.sessions.suspensions.changed(job_id)  # after the kill, so that no cancelled task is resumed first
         self.reuse.changed(changes)
+        self.programs.changed(changes)
         if changes.masters:
             self.sessions.tell_masters()
         self._host_reconciler.changed(changes.hosts)
@@ -205,12 +210,15 @@ class LeaderServices:
             await asyncio.gather(*map(self._propose, self._silent_hosts()))
             await asyncio.gather(*map(self._propose, self.sessions.health.look()))
             await asyncio.gather(*map(self._propose, self._host_reconciler.copied_drains()))
+            await asyncio.gather(*map(self._propose, self.programs.close_abandoned()))
             self._host_reconciler.reconcile_all()
             for session in self.sessions.connected():
                 end_private_workers(session, self._context.state)
             if any(host.workers for host in self._context.state.hosts.values()):
                 await asyncio.gather(*map(self._propose, unneeded_workers(self._context.state, self._context.wall())))
                 self._dispatch_loop.wake()  # No event tells the end of a holding time.
+            elif self.programs.have_jobs:
+                self._dispatch_loop.wake()  # Nor that pilots may be told to give way again.
 
     def _silent_hosts(self) -> list[HostLost | HostSuspect | LoseAttempts]:
         """Returns the log commands that mark silent hosts as suspect or lost, or give up their expired attempts.

@@ -34,6 +34,7 @@ from depalma.master.state.task_states import (
 )
 from depalma.master.state.unmet_needs import UnmetNeed
 from depalma.model import AttemptRef, Dependency, JobSpec, Payload, TaskCounts, TaskState
+from depalma.model.attempts.pilots import CallCounts
 from depalma.model.attempts.stop_order import StopOrder
 from depalma.model.data.each_file import lacks_tasks
 from depalma.model.data.storage_holds import StorageHold
@@ -95,7 +96,7 @@ class GangRun(Struct, gc=False, array_like=True):
 class Reruns(NamedTuple):
     """The ways in which tasks may still run. `retry`, `submit --like` and the collection of blobs all go by this."""
 
-    in_this_job: bool  #: now, after a retry, or because a result that only its host had is lost
+    in_this_job: bool  #: now, or after a retry
     in_a_copy: bool  #: in a new job that `submit --like` makes
 
 
@@ -109,6 +110,7 @@ class JobRecord:
         "asleep",
         "awaiting_room",
         "blocked",
+        "calls",
         "cancel_reason",
         "cancelled",
         "cancelled_by",
@@ -211,6 +213,7 @@ class JobRecord:
         self.histories: dict[int, AttemptHistory] = {}  #: by position
         self.resumption: Resumption | None = None
         self.sources: JobSources | None = None
+        self.calls = CallCounts() if spec.pilots_of else None  #: those of its pilots that have ended
         self.keys = TaskKeys() if spec.reuse else None
         self.done = NOTHING_DONE  #: the outcomes of finished tasks, in order of completion
         self.tally = [0] * len(WORDS)  #: finished tasks by state
@@ -230,7 +233,7 @@ class JobRecord:
 
     @property
     def is_final(self) -> bool:
-        """Returns whether the job has ended. A retry or the recomputation of a lost result can revive it."""
+        """Returns whether the job has ended. A retry can revive it."""
         return self.finished_at is not None
 
     @property
@@ -312,17 +315,14 @@ class JobRecord:
     def reruns(self, positions: range | None = None) -> Reruns:
         """Returns how any of the tasks at these positions, or else of the whole job, may still run.
 
-        `in_this_job` means now, after a retry, or to compute a lost result again. `in_a_copy` means in a new job that
-        `submit --like` makes.
+        `in_this_job` means now or after a retry. `in_a_copy` means in a new job that `submit --like` makes.
         """
         if self.removed:
             return Reruns(in_this_job=False, in_a_copy=False)
-        spec = self.spec
-        in_a_copy = self.total == spec.count  # the specification lacks the tasks that were added later
+        in_a_copy = self.total == self.spec.count  # the specification lacks the tasks that were added later
         if self.is_final and sum(self.tally[code] for code in DONE_CODES) == self.total:
-            return Reruns(not spec.durable and not self.cancelled, in_a_copy)
-        # Even a task that has succeeded runs again with its gang, or when its result is lost.
-        if positions is None or self.request.gang or not spec.durable:
+            return Reruns(False, in_a_copy)
+        if positions is None or self.request.gang:  # Even a task that has succeeded runs again with its gang.
             return Reruns(True, in_a_copy)
         return Reruns(self.states.count(SUCCEEDED, positions.start, positions.stop) < len(positions), in_a_copy)
 
@@ -386,7 +386,9 @@ class JobRecord:
         for code in UNDONE_CODES:
             if self.tally[code]:
                 return WORDS[code]
-        return "cancelled" if self.cancelled else "succeeded"
+        if self.cancelled:
+            return "cancelled"
+        return "failed" if self.calls is not None and self.calls.failed else "succeeded"
 
     @property
     def exit_code(self) -> int | None:

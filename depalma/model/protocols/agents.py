@@ -483,6 +483,12 @@ class SendSignal(Frame, frozen=True, tag="signal"):
     signal: str
 
 
+class GiveWay(Frame, frozen=True, tag="give_way"):
+    """End these pilots once they run no call, so that the order of the queue decides who gets their slots."""
+
+    pilots: tuple[AttemptRef, ...]
+
+
 class EndWorkers(Frame, frozen=True, tag="end_workers"):
     """End these kept workers, which will never get a call again."""
 
@@ -689,6 +695,13 @@ class OpenTunnel(Frame, frozen=True, tag="tunnel_open"):
     guest: str = ""  #: the name of a user who may reach only the ports that the job shares
 
 
+class OpenRelay(Frame, frozen=True, tag="relay_open"):
+    """Connect the channels of a stream to the agent's own port, for a program that is admitted there."""
+
+    users: tuple[str, ...]  #: those in whose names the caller submits, as in `AdmitProgram`
+    program: str
+
+
 class ConnectStream(Frame, frozen=True, tag="stream_connect"):
     """The user of the stream that `job` and `key` name has connected: connect too, with this ticket."""
 
@@ -696,7 +709,7 @@ class ConnectStream(Frame, frozen=True, tag="stream_connect"):
     job: int
     key: str  #: one that no other user can name
     patience_s: int  #: how long to wait for the next connection after this one
-    opens: OpenExec | OpenTerminal | OpenTunnel | None = None  #: what a new stream carries
+    opens: OpenExec | OpenTerminal | OpenTunnel | OpenRelay | None = None  #: what a new stream carries
 
 
 class StreamClosed(Frame, frozen=True, tag="stream_closed"):
@@ -760,7 +773,7 @@ FromAgent = (
 )
 ToAgent = (
     RendezvousStep | AskMember | GangIdle |
-    EndWorkers |
+    EndWorkers | GiveWay |
     ToStream | ToEnvironments |
     Welcome | MastersChanged | Refused | HeartbeatAnswer | Assign | Kill | Forget | Suspended | ReportsCommitted |
     CodeLog | Waiting | CheckpointAnswer | SendSignal | LeasesGranted | Question )  # fmt: skip

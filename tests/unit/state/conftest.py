@@ -8,6 +8,7 @@ from itertools import takewhile
 from typing import Any
 
 import pytest
+from msgspec import msgpack
 
 from depalma import __version__, items
 from depalma.master.scheduler.dispatcher import Assignment, HostOffer, parts, plan
@@ -33,7 +34,6 @@ from tests.unit.state.fuzzed_values import fuzzed
 from tests.unit.state.job_makers import JobMakers
 from tests.unit.state.join_makers import JoinMakers
 from tests.unit.state.kind_examples import ACCEPTED, REFUSED
-from tests.unit.state.pipeline_makers import recompute
 from tests.unit.state.reuse_makers import reuse
 from tests.unit.state.user_makers import UsersMakers
 from tests.unit.state.webhook_makers import WebhookMakers
@@ -64,6 +64,7 @@ class Bench:
         self.twin = ClusterStateMachine()
         self.log: list[bytes] = []
         self.now = 1000.0
+        self.release = ""  #: such as "0.7", for commands that are replayed by the rules of that one
         self.seen: set[tuple[str, str]] = set()  #: transitions that happened
         self.fences: dict[AttemptRef, int] = {}
         self.outcomes: dict[AttemptRef, str] = {}
@@ -82,7 +83,7 @@ class Bench:
     def do(self, command: c.AnyLogCommand) -> c.Applied | c.LogCommandRejected:
         """Applies and checks: twins agree, invariants hold, moves are legal, a refusal changes nothing."""
         words, version, event = self._words(), self.state.version, self.state.events.next_index
-        data = c.encode(command)
+        data = msgpack.encode([self.release, command, None]) if self.release else c.encode(command)
         outcome = self.machine.apply(data, version + 1)
         # The twin is still as both were. Digests are expensive, and only needed after a refusal.
         before = digest_of(self.twin.state, version=False) if isinstance(outcome, c.LogCommandRejected) else ""
@@ -288,7 +289,7 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
             self.host_list, self.group, self.owner, self.owner, self.owner, self.webhook, self.person,
             self.append_code, self.fail_code, self.lag_code, self.steer, self.steer, self.retry, self.resumption,
             rng.choice([self.graph, self.finish]), rng.choice([self.assign, self.exec_session]), self.pass_time,
-            self.data_set, self.cards, lambda: recompute(self), lambda: kept_worker(self), lambda: file_tasks(self),
+            self.data_set, self.cards, lambda: kept_worker(self), lambda: file_tasks(self),
             self.schedule, self.join, self.stand, rng.choice([self.gang, self.assign_gang, self.finish]),
             lambda: reuse(self), self.keep_files,
         ]  # fmt: skip

@@ -12,7 +12,7 @@ from depalma.master.api.problems import Problem
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.routes.archived_jobs import or_archived
 from depalma.master.api.routes.tasks import find_task
-from depalma.master.state.handlers.lost_results import is_on_host_only
+from depalma.master.state.handlers.pilots import without_calls
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.sources import cause_of
 from depalma.model import JobSpec
@@ -36,6 +36,8 @@ async def call(api: Api, request: web.Request) -> web.StreamResponse:
     spec, blobs, task = job.spec, api.services.blobs, f"{job.id}.{index}"
     if spec.kind != "function":
         raise Problem("no_result", f"task {task} runs a command, and no function; `depalmactl show {task}` has it")
+    if spec.pilots_of:
+        raise Problem("no_result", without_calls(job.id))
     if users_variables(spec.env) and not may_copy(api.caller, job):
         raise refusal(f"job {job.id} has variables, which may be secret, so only whoever submitted it gets its calls")
     if job.removed:
@@ -95,7 +97,7 @@ def _result(api: Api, task: str, source: Source) -> SourceResult:
         place = first.task - api.state.jobs.get(first.job, job).first
         advice = f"to debug the call that did not succeed: client.job({first.job})[{place}].run_here()"
         raise Problem("no_result", f"{needs}, which has none; {advice}")
-    return SourceResult(source.key, job.id, source.task, done.result, is_on_host_only(job, done))
+    return SourceResult(source.key, job.id, source.task, done.result)
 
 
 async def no_call(api: Api, request: web.Request, job: Job) -> web.StreamResponse:

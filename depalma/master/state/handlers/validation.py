@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from depalma import items
 from depalma.master.state.commands import LogCommandRejected
+from depalma.master.state.handlers.pilots import pilots_problem
 from depalma.master.state.printable_text import is_plain, shown
 from depalma.master.state.queue.label_constraints import ALLOWED, rule_of
 from depalma.master.state.queue.resource_requests import GPUS, MEMORY, gang_size
@@ -163,7 +164,7 @@ def spec_problem(spec: JobSpec) -> LogCommandRejected | None:
     wrong = wrong or _image_problem(spec) or _reuse_problem(spec)
     wrong = wrong or _indices_problem(spec) or _project_problem(spec) or _data_problem(spec) or _ports_problem(spec)
     wrong = wrong or _terminal_problem(spec) or _alternatives_problem(spec) or _resumption_problem(spec)
-    wrong = wrong or _prune_problem(spec) or _each_file_problem(spec)
+    wrong = wrong or _prune_problem(spec) or _each_file_problem(spec) or pilots_problem(spec)
     if (wrong := wrong or _ranges_problem(spec, _OTHER_RANGES)) is None:
         _last_good[:] = [options]
     return wrong
@@ -267,8 +268,7 @@ def _resumption_problem(spec: JobSpec) -> LogCommandRejected | None:
         if getattr(spec, field) and not spec.restartable:
             return bad_field(field, getattr(spec, field), "only in a restartable job, since it makes tasks run again")
     if not spec.durable and (spec.kind != "function" or spec.gang or not spec.restartable):
-        allowed = "only for restartable functions that are in no gang, since a lost result is computed again"
-        return bad_field("durable", False, allowed)
+        return bad_field("durable", False, "only true")  # Old rule: today the API refuses every such job.
     if spec.checkpoint_exit_code and spec.kind == "function":
         allowed = "only for commands; a function calls depalma.checkpoint()"
         return bad_field("checkpoint_exit_code", spec.checkpoint_exit_code, allowed)
