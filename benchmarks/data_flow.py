@@ -121,7 +121,7 @@ def on_dask() -> Iterator[System]:
 
 
 class Work(NamedTuple):
-    """What is measured. Work with large results is measured both durable and not."""
+    """What is measured. Depalma does it both durable and not."""
 
     words: str
     run: Callable[[System], None]
@@ -161,14 +161,14 @@ def main() -> None:
     with on_dask() as system:
         dask = measure(system, works, options.rounds)
     with on_depalma(options.hosts, durable=False) as system:
-        on_hosts = measure(system, [work for work in works if work.large_results], options.rounds)
+        direct = measure(system, works, options.rounds)
     with on_depalma(options.hosts, durable=True) as system:
         durable = measure(system, works, options.rounds)
     for work in works:
         peers = {"Ray": ray[work], "Dask": dask[work]}
+        print_costs(f"{work.words}, `durable=False`", work.large_results * work.result_bytes, direct[work], peers)
         if size_bytes := work.large_results * work.result_bytes:
             disk = median_cost(write_twice(work.large_results, work.result_bytes) for _ in range(options.rounds))
-            print_costs(f"{work.words}, `durable=False`", size_bytes, on_hosts[work], peers)
             print_costs(f"{work.words}, durable", size_bytes, durable[work], {"writing and syncing it twice": disk})
         else:
             print_costs(work.words, 0, durable[work], peers)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import math
 import os
 import subprocess
 import sys
@@ -29,7 +30,7 @@ from releases import unpack
 from rows import print_row
 
 Measures = dict[str, Callable[[], object]]
-CALLS = {"submit": 100, "executor": 100, "run": 3, "run_by_context": 3}  #: of one turn
+CALLS = {"submit": 100, "executor": 100, "direct": 100, "relayed": 100, "run": 3, "run_by_context": 3}  #: of one turn
 
 
 def nothing() -> None:
@@ -52,11 +53,19 @@ def ctl(env: dict[str, str], *arguments: str) -> None:
 def on_depalma() -> Iterator[Measures]:
     from depalma import LocalCluster
 
-    with LocalCluster(3, 1, slots=SLOTS) as cluster, cluster.client() as client, client.executor() as executor:
+    with ExitStack() as stack:
+        cluster = stack.enter_context(LocalCluster(3, 1, slots=SLOTS))
+        client = stack.enter_context(cluster.client())
+        executor = stack.enter_context(client.executor())
         env = {**os.environ, "DEPALMA_MASTERS": ",".join(cluster.masters), "DEPALMA_TOKEN_FILE": cluster.token_file}
         saved = {**os.environ, "XDG_CONFIG_HOME": str(cluster.directory)}
         ctl(saved, "context", "add", "here", ",".join(cluster.masters), "--token-file", cluster.token_file)
+        direct, hidden = client.executor(durable=False), stack.enter_context(cluster.client())
+        hidden._core.connections.holders_hidden_until_s = math.inf  # as behind a firewall
+        relayed = hidden.executor(durable=False)
         yield {
+            "direct": lambda: direct.submit(nothing).result(),
+            "relayed": lambda: relayed.submit(nothing).result(),
             "submit": lambda: client.submit(nothing).result(),
             "executor": lambda: executor.submit(nothing).result(),
             "run": lambda: ctl(env, "run", "--", "true"),
@@ -125,11 +134,14 @@ def compare(release: str | None, rounds: int) -> None:
     ray = figures(taken["ray", "submit"])
     for (system, measure), seconds in taken.items():
         line = {"system": system, "measure": measure, **figures(seconds)}
-        if system != "ray" and measure in ("submit", "executor"):
+        if system != "ray" and not measure.startswith("run"):
             line["by_ray"] = {name: round(ms / ray[name], 2) for name, ms in figures(seconds).items()}
         print(json.dumps(line))
     one_call, one_run = figures(taken["today", "submit"]), figures(taken["today", "run_by_context"])
     print_row("one call at a time, `client.submit(f).result()`", "ms", one_call["median"], {"Ray": ray["median"]})
+    for measure, words in (("direct", ""), ("relayed", ", through the leader")):
+        ms = figures(taken["today", measure])["median"]
+        print_row(f"one call at a time, `durable=False`{words}", "ms", ms, {"Ray": ray["median"]})
     print_row("`depalmactl run -- true`, with the start of Python", "ms", one_run["median"])
 
 

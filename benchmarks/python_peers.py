@@ -163,12 +163,19 @@ def measure(only: list[str], rounds: int) -> None:
 
 
 def enter_environment() -> None:
-    """Starts this program again in the environment of the peers, unless it runs there."""
+    """Starts this program again in the environment of the peers, unless it runs there.
+
+    It then has a network of its own with only the loopback device, so that no peer can reach another machine.
+    """
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # an installed package is compiled
     if Path(sys.prefix).resolve() != VENV.resolve():
         make = '. "$0"; ensure_venv "$1" peers "$2"'
         subprocess.run(["bash", "-euc", make, ROOT / "bin" / "environment.sh", VENV, sys.executable], check=True)
         os.execv(VENV / "bin" / "python", [str(VENV / "bin" / "python"), *sys.argv])
+    if not os.environ.get("DEPALMA_PEERS_ISOLATED"):
+        os.environ["DEPALMA_PEERS_ISOLATED"] = "1"
+        unshare = ["unshare", "--net", *(["--map-root-user"] if os.getuid() else [])]
+        os.execvp(unshare[0], [*unshare, "sh", "-c", 'ip link set lo up && exec "$@"', "sh", sys.executable, *sys.argv])
 
 
 def main() -> None:

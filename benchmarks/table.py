@@ -39,6 +39,8 @@ TABLES = {
         "python_peers.py --only no_ops --rounds 1": ("20,000 no-op functions by an executor's `map`",),
         "latency.py --rounds 5": (
             "one call at a time, `client.submit(f).result()`",
+            "one call at a time, `durable=False`",
+            "one call at a time, `durable=False`, through the leader",
             "`depalmactl run -- true`, with the start of Python",
         ),
     },
@@ -46,6 +48,7 @@ TABLES = {
         "data_flow.py --rounds 3": (
             "2,000 × `client.submit`, until all results are there",
             "a chain of 500 calls, by futures",
+            "a chain of 500 calls, by futures, `durable=False`",
             "one result of 200 MB, `durable=False`",
             "one result of 200 MB, durable",
             "sum 32 arrays of 16 MB in a tree on two hosts, `durable=False`",

@@ -117,7 +117,7 @@ class Lab:
 
     def result(self) -> None:
         with self.connect() as submitter:  # This client is gone before it could fetch the result ahead of time.
-            job = submitter.map(noise, [self.size_bytes], durable=False, on_host=NEAR).id
+            job = submitter.map(noise, [self.size_bytes], on_host=NEAR).id
         wait_until(lambda: self.client.get(f"/v1/jobs/{job}")["state"] == "succeeded", within_s=300, what="the result")
 
         def fetch() -> None:
