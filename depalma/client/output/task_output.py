@@ -155,14 +155,41 @@ class AttemptOutput:
                 return [Line(*hit) for hit in found["hits"]]
         return []
 
-    def tail(self, count: int, search: Search | None = None) -> ApiCall[list[Line]]:
-        """Returns the last lines, or the last ones that match. Later reads start at the first returned line."""
+    def tail(self, count: int, search: Search | None = None, *, joined: bool = False) -> ApiCall[list[Line]]:
+        """Returns the last lines, or the last ones that match. Later reads start at the first returned line.
+
+        With `joined`, one `Line` may hold many, with line feeds between them, which spares an object for each.
+        """
         window = yield from self._window(_WINDOW_BYTES)
-        lines = yield from (self._last_matches(count, search, window) if search else self._last_lines(count, window))
+        # Windows are short, but only they put together a line that the other stream has interrupted.
+        if not search and count > output_lines.MAX_LINES and self._stream != BOTH:
+            lines = yield from self._many_last_lines(count, window, joined)
+        else:
+            lines = yield from self._last_matches(count, search, window) if search else self._last_lines(count, window)
         if count and (gap_at := window.get("gap_at")) is not None:  # A gap before the wanted lines does not matter.
-            self.gap = window["note"] if len(lines) < count or gap_at >= lines[0].offset else ""
+            found = sum(line.text.count("\n") + 1 for line in lines)
+            self.gap = window["note"] if found < count or gap_at >= lines[0].offset else ""
         self._offset, self._is_at_end = lines[0].offset if lines else window["end"], False
         return lines
+
+    def _many_last_lines(self, count: int, window: OutputWindowJson, joined: bool) -> ApiCall[list[Line]]:
+        """Is like `_last_lines`, but reads plain bytes and finds the lines itself."""
+        pieces, feeds, end = [b""], 0, window["end"]
+        while feeds < count and end > window["first"]:
+            start = max(window["first"], end - _MOST_BYTES)
+            read = yield from job_output.logs(
+                self._task, self._stream, attempt=self.attempt, offset=start, limit=end - start
+            )
+            if len(read.body) != end - start or int(read.headers["depalma-next-offset"]) != end:
+                return (yield from self._last_lines(count, window))  # Output has been lost meanwhile.
+            feeds += read.body.count(b"\n", 0, window["end"] - 1 - start)  # No line begins after the last byte.
+            pieces.append(read.body)
+            end = start
+        pieces[-1] = pieces[-1].split(b"\n", max(0, feeds + 1 - count))[-1]
+        data = b"".join(reversed(pieces))
+        if joined and data:
+            return [Line(window["end"] - len(data), data.removesuffix(b"\n").decode(errors="replace"))]
+        return list(map(Line._make, output_lines.numbered(data, window["end"] - len(data))))
 
     def _last_lines(self, count: int, window: OutputWindowJson) -> ApiCall[list[Line]]:
         """Reads backwards from the last `window` until it has `count` lines or the whole stream."""
@@ -205,7 +232,7 @@ class WholeOutput(AttemptOutput):
         wanted = search.text.encode(errors="replace"), search.match_case, len(data)
         return list(map(Line._make, output_lines.search(data, 0, wanted, last=True)[0])) if data else []
 
-    def tail(self, count: int, search: Search | None = None) -> ApiCall[list[Line]]:
+    def tail(self, count: int, search: Search | None = None, *, joined: bool = False) -> ApiCall[list[Line]]:
         lines = (yield from self.find(search)) if search else output_lines.numbered(self._data, 0)
         return list(map(Line._make, lines[max(0, len(lines) - count) :]))
 
@@ -312,7 +339,7 @@ class OutputFollower:
     def _skip_to_tail(self, output: AttemptOutput, count: int) -> ApiCall[None]:
         """Moves the reader to the last `count` lines, or the last that match, so that following begins there."""
         try:
-            yield from output.tail(count, self._search)
+            yield from output.tail(count, self._search, joined=True)
         except Rejected as error:
             if error.code != "log_unavailable":  # `follow` waits for the host, and then reads from offset 0
                 raise
@@ -323,7 +350,7 @@ def read_text(task: str, stream: str, tail: int | None, search: Search | None) -
     output = AttemptOutput(task, stream, None)
     lines, pieces = [], []
     if tail is not None:
-        lines = yield from output.tail(tail, search)
+        lines = yield from output.tail(tail, search, joined=True)
     elif search is not None:
         while found := (yield from output.find(search)):
             lines += found

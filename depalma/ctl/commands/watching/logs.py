@@ -183,7 +183,7 @@ class _JobOutput:
                     documents.extend(rows)
                 else:
                     prefix = f"{task}: " if with_task else ""
-                    click.echo("\n".join([prefix + line.text for line in lines]))
+                    click.echo(prefix + "\n".join([line.text for line in lines]).replace("\n", "\n" + prefix))
         if session.output in ("json", "yaml"):
             print_document(session, documents)
         if search and not (self._has_printed or self._gaps):
@@ -249,7 +249,8 @@ class _JobOutput:
     def _lines(self, output: AttemptOutput, last: int | None, search: Search | None) -> Iterator[Sequence[Line]]:
         """Yields in batches the lines of an output that match `search`, if given, and only the `last`, if given."""
         if last is not None:
-            yield from batched(self._session.run(output.tail(last, search)), _LINES_AT_ONCE, strict=False)
+            lines = self._session.run(output.tail(last, search, joined=not self._session.structured))
+            yield from batched(lines, _LINES_AT_ONCE, strict=False)
         elif search is not None:
             yield from _until_empty(self._session, lambda: output.find(search))
 
