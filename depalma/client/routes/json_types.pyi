@@ -728,6 +728,10 @@ class JobDirectoriesJson(TypedDict, total=False):
     own_files_digest: str
     script_digest: str
 
+class JobEndingsJson(TypedDict, total=False):
+    jobs: list[JobViewJson]
+    folders: list[JobDirectoriesJson | None]
+
 class JobFilesJson(TypedDict, total=False):
     tasks: list[TaskOutputsJson]
     more: bool
