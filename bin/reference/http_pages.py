@@ -22,8 +22,8 @@ from reference.markdown import link, page, prose, table
 
 #: The sections of the page, each with the first parts of its paths after `/v1/`.
 SECTIONS = {
-    "Jobs": "jobs job-names graphs trials graph-trials directory-choices results ranking origin queue accounting "
-    "archive",
+    "Jobs": "jobs job-names job-endings graphs trials graph-trials directory-choices results ranking origin queue "
+    "accounting archive",
     "Tasks": "tasks exec streams",
     "Searching and watching": "search summary overview alerts events watch history",
     "Schedules": "schedules",

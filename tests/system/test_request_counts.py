@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -68,6 +69,40 @@ def test_waiting_for_many_jobs_asks_only_the_first_failure_for_its_code(client: 
     client.cancel(*held)
     with at_most_requests(client, 30):
         ctl("wait", "-q", *map(str, jobs + held), code=7)
+
+
+def test_waiting_for_many_jobs_says_what_waiting_for_each_does(client: Client, ctl: Ctl) -> None:
+    lines = ("true", "echo broken >&2; exit 7", "touch left")
+    ran = [client.command(["sh", "-c", line], cwd="").wait(60).id for line in lines]
+    held = [client.command(["true"], hold=True).id for _ in range(260)]
+    client.cancel(*held[:-1])
+    assert f"job {held[-1]} has not ended" in ctl("wait", f"{ran[0]}-{held[-1]}", "--timeout", "2s", code=124).stderr
+    client.cancel(held[-1])
+    singles = "".join(ctl("wait", str(job), code=None).stderr for job in ran)
+    assert "left in its scratch directory" in singles
+    with at_most_requests(client, 15):
+        said = ctl("wait", f"{ran[0]}-{held[-1]}", code=7).stderr
+    assert set(said.splitlines()) >= set(singles.splitlines())
+    assert re.findall(r"job (\d+) cancelled", said) == list(map(str, held))
+    views = json.loads(ctl("wait", str(ran[2]), str(ran[1]), "-o", "json", code=7).stdout)
+    assert views[1] == json.loads(ctl("wait", str(ran[1]), "-o", "json", code=7).stdout)
+    assert "there is no job 999999" in ctl("wait", str(ran[0]), str(ran[1]), "999999", code=None).stderr
+
+
+@pytest.mark.parametrize("ending", ["", "\n\n"])
+def test_many_last_lines_cost_no_more_requests_than_their_bytes(client: Client, ctl: Ctl, ending: str) -> None:
+    job = client.command(["sh", "-c", 'seq 300000; printf "\\377é$0"', ending], array=2).wait(60)
+    lines = [f"{line}\n" for line in job.logs(0).removesuffix("\n").split("\n")]
+    for count in (2_000, 2_001, 200_000, len(lines) - 1, len(lines), 10**6):
+        with at_most_requests(client, 6):
+            assert job.logs(0, tail=count).splitlines(keepends=True) == lines[-count:]
+    assert "".join(job.follow(0, tail=3_000)).rstrip() == "".join(lines[-3_000:]).rstrip()
+    assert job.logs(0, tail=3_000, stream="stderr") == ""
+    printed = ctl("logs", str(job.id), "-n", "3000").stdout.splitlines(keepends=True)
+    assert printed == [f"{job.id}.{index}: {line}" for index in (0, 1) for line in lines[-3_000:]]
+    rows = json.loads(ctl("logs", f"{job.id}.0", "-n", "3000", "-o", "json").stdout)
+    assert [row["text"] + "\n" for row in rows] == lines[-3_000:]
+    assert rows[0]["offset"] == sum(map(len, lines[:-3_000]))
 
 
 def test_the_last_matches_do_not_cost_the_earlier_ones(client: Client) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from depalma.client.http.transport import segment
@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
     from depalma.client.routes.json_types import (
         ExplanationJson,
+        JobEndingsJson,
         JobListJson,
         JobsFoundJson,
         JobViewJson,
@@ -113,6 +114,11 @@ def job_list(filters: Mapping[str, object], limit: int = sys.maxsize) -> ApiCall
         if page["next"] is None or len(found) >= limit:
             return {**page, "jobs": found}
         filters = {**filters, "before": page["next"]}
+
+
+def endings_unless_refused(jobs: Iterable[int]) -> ApiCall[JobEndingsJson | None]:
+    """Returns these jobs with their directories, up to the first that is unfinished, archived or unknown."""
+    return get_unless_refused("/v1/job-endings", {"jobs": ",".join(map(str, jobs))})
 
 
 def search_page(query: Mapping[str, object], *, extra_time_s: float = 0.0) -> ApiCall[JobsFoundJson]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from depalma.client.routes import job_reports
@@ -144,10 +145,12 @@ def notes(session: CliSession, job: JobViewJson, directories: JobDirectoriesJson
     return lines
 
 
-def tell_directories(session: CliSession, job: JobViewJson) -> None:
-    """Prints the warnings and the notes of a job that has ended."""
+def tell_directories(
+    session: CliSession, job: JobViewJson, known: Mapping[int, JobDirectoriesJson | None] = {}
+) -> None:
+    """Prints the warnings and the notes of a job that has ended. Its directories are read unless they are `known`."""
     for warning in job["warnings"]:
         session.warn(clean(warning))
     if not session.quiet:
-        for line in notes(session, job, directories_of(session, job["id"])):
+        for line in notes(session, job, known[job["id"]] if job["id"] in known else directories_of(session, job["id"])):
             session.narrate(line)

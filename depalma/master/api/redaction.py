@@ -17,7 +17,7 @@ from msgspec import NODEFAULT, Struct, structs
 from msgspec.structs import replace
 
 from depalma.master.api.caller import Caller
-from depalma.master.api.schemas import HostAcknowledgement, HostCode
+from depalma.master.api.schemas import HostAcknowledgement, HostCode, JobEndings
 from depalma.master.state.jobs import Job
 from depalma.model import (
     AttemptView,
@@ -122,6 +122,10 @@ class Redaction:
             view = replace(view, reason=_hidden(view.reason))
         return shown_to(Audience.READERS if is_reader else Audience.EVERYBODY, view)
 
+    def _endings(self, view: JobEndings) -> JobEndings:
+        """Redacts the jobs. The folders belong to no job in the path, and are made only of those that may be read."""
+        return replace(view, jobs=self.of(view.jobs))
+
     def _task(self, view: TaskView) -> TaskView:
         """Hides the private fields of a task's view, unless the caller may read its job."""
         return shown_to(self._audience(view.job), view)
@@ -178,6 +182,7 @@ _RULES: dict[type, Callable[[Redaction, Any], object]] = {
     ScheduleView: Redaction._schedule,
     EventView: Redaction._event,
     JobView: Redaction._job,
+    JobEndings: Redaction._endings,
     TaskView: Redaction._task,
     UnusedCheckpoint: Redaction._unused_checkpoint,
     WhyWaiting: Redaction._why,

@@ -17,6 +17,7 @@ from depalma.model import (
     WebhookView,
 )
 from depalma.model.api.views import GroupView, HostLoad
+from depalma.model.data.working_directory import JobDirectories
 from depalma.model.software.code_tree import CodeLock
 from depalma.model.submission.sources import SourceGroup
 
@@ -44,6 +45,11 @@ class JobList(Struct, frozen=True):
     more: bool
     next: int | None = None  #: what to give as `before` for the next page; None = this is the last one
     notes: list[str] = []  #: which requested jobs are missing: no longer kept, or not in this master's archive
+
+
+class JobEndings(Struct, frozen=True):
+    jobs: list[JobView]
+    folders: list[JobDirectories | None]  #: of each of the jobs, without digests; None if the caller may not read it
 
 
 class TaskList(Struct, frozen=True):

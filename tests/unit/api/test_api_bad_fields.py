@@ -143,7 +143,9 @@ async def test_bodies(stage: Bench, route: Route) -> None:
 async def test_parameters(stage: Bench, route: Route) -> None:
     """Those that say nothing, and one that there is not."""
     body = good(inspect.type_info(route.body.type)) if route.body else None
-    required = {"jobs": "1"} if route.path in ("/v1/ranking", "/v1/origin", "/v1/origin/steps") else {}
+    required = (
+        {"jobs": "1"} if route.path in ("/v1/ranking", "/v1/origin", "/v1/origin/steps", "/v1/job-endings") else {}
+    )
     for name in sorted(route.query - FREE_TEXT - FREE_TEXT_AT.get(route.path, set())):
         for text in ("", "é", "nan", "1e999"):
             detail = await refusal(stage, route, body, **required | {name: text})

@@ -125,7 +125,9 @@ NAMING = {
     "/v1/tasks/cancel": {"tasks": ["1.0"]},
     "/v1/tasks/prune": {"tasks": ["1.0"]},
 }
-QUERIES = {"/v1/ps": "?job=1"} | dict.fromkeys(("/v1/ranking", "/v1/origin", "/v1/origin/steps"), "?jobs=1")
+QUERIES = {"/v1/ps": "?job=1"} | dict.fromkeys(
+    ("/v1/ranking", "/v1/origin", "/v1/origin/steps", "/v1/job-endings"), "?jobs=1"
+)
 #: Routes that name no job, but give each caller what is theirs; they have tests of their own.
 SELECTING = {
     "GET /v1/users": Permission.VIEW,

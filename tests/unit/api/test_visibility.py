@@ -168,7 +168,7 @@ class Scene:
     def paths(self, route: Route, situation: str = "") -> Iterator[str]:
         """Yields the paths of a route for the job in one situation, or for all marked jobs."""
         jobs = [self.jobs[situation]] if situation else list(self.jobs.values())
-        if route.path.startswith("/v1/origin"):
+        if route.path.startswith(("/v1/origin", "/v1/job-endings")):
             yield from (f"{route.path}?jobs={job}" for job in jobs)
         values = WIDER_QUERY | {"at": str(time.time()), "host": "h1"} if "at" in route.query else WIDER_QUERY
         query = "&".join(f"{name}={value}" for name, value in values.items() if name in route.query)

@@ -5,12 +5,14 @@ from __future__ import annotations
 import sys
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from itertools import islice
 from typing import TYPE_CHECKING, NoReturn
 
 import click
 
+from depalma.client.routes.jobs import endings_unless_refused
 from depalma.ctl import failures, graphs, ids
 from depalma.ctl.command import command
 from depalma.ctl.interruptions import watching
@@ -24,10 +26,11 @@ from depalma.ctl.render.text_format import duration
 from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
 from depalma.ctl.waiting import WaitingNotice, wait_for
+from depalma.model.output.lines import MAX_CONTENTS
 from depalma.model.task_states import FINAL_STATES
 
 if TYPE_CHECKING:
-    from depalma.client.routes.json_types import JobViewJson
+    from depalma.client.routes.json_types import JobDirectoriesJson, JobViewJson
 
 
 @command(
@@ -69,8 +72,10 @@ def wait_and_print(
     """Waits for the jobs, prints how they ended, and returns them."""
     deadline = None if limit_s is None else time.monotonic() + limit_s
     views = []
+    directories: dict[int, JobDirectoriesJson | None] = {}
     unfinished = deque(jobs)
-    for job in jobs:
+    while unfinished:
+        job = unfinished[0]
         with watching(unfinished), watcher_for(session, eta=eta) as watcher:
             view = wait_for(session, job, deadline=deadline, watcher=watcher)
         unfinished.popleft()
@@ -83,16 +88,24 @@ def wait_and_print(
                 code="wait_timed_out",
             )
         views.append(view)
-    print_endings(session, views)
+        if unfinished and not view["archived"]:  # The next jobs may have ended too, and one request brings many.
+            with watching(unfinished):
+                ended = session.run(endings_unless_refused(islice(unfinished, MAX_CONTENTS)))
+            if ended:
+                views += ended["jobs"]
+                directories |= {unfinished.popleft(): each for each in ended["folders"]}
+    print_endings(session, views, directories)
     return views
 
 
-def print_endings(session: CliSession, views: Sequence[JobViewJson]) -> None:
+def print_endings(
+    session: CliSession, views: Sequence[JobViewJson], directories: Mapping[int, JobDirectoriesJson | None] = {}
+) -> None:
     """Prints how the jobs ended. For programs, one job gives one object; several give a list."""
     for view in views:
         # In a job of several tasks, each warning begins with its task already.
         source = f"job {view['id']}: " if len(views) > 1 and view["tasks"]["total"] == 1 else ""
-        tell_directories(session, {**view, "warnings": [source + text for text in view["warnings"]]})
+        tell_directories(session, {**view, "warnings": [source + text for text in view["warnings"]]}, directories)
     if session.structured:
         documents = [with_failure_groups(session, view) for view in views]
         if session.output == "jsonl":

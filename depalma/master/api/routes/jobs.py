@@ -213,18 +213,21 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
             return job is None or job.is_final or (until == "started" and job.started_at is not None)
 
         await api.wait_until(ready, (("job", job_id),), query_wait_s(request))
-    job = find_job(api, str(job_id))
-    view, version = job_view(api.state, job, api.caller.quotes(job)), api.state.version
-    if not until or job.is_final:  # Clients keep the final view, and do not ask again.
+    job, version = find_job(api, str(job_id)), api.state.version
+    return api.reply(request, await whole_view(api, request, job, is_awaited=bool(until)), version=version)
+
+
+async def whole_view(api: Api, request: web.Request, job: Job, *, is_awaited: bool) -> JobView:
+    """Returns the view of a live job with its details. One who waits for the job gets fewer of them."""
+    view = job_view(api.state, job, api.caller.quotes(job))
+    if not is_awaited or job.is_final:  # Clients keep the final view, and do not ask again.
         view = await with_details(api, request, job, view)
-    if not until:
+    if not is_awaited:
         lifetimes = await find_lifetimes(api, request, job)
         view = replace(view, kept_on_hosts=await hosted_blobs_of(api, job.id), lifetimes=lifetimes)
         (view,) = await with_actions(api, [view])
     (view,) = await with_failures(api.state, api.services.blobs, [view])
-    if view.failure is not None:
-        view = replace(view, advice=advice_for(msgspec.to_builtins(view)))
-    return api.reply(request, view, version=version)
+    return view if view.failure is None else replace(view, advice=advice_for(msgspec.to_builtins(view)))
 
 
 async def show_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:

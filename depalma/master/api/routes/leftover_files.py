@@ -8,16 +8,17 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
-from depalma.common.event_loop import in_slices
+from depalma.common.event_loop import Slices, in_slices
 from depalma.master.api.context import Api
 from depalma.master.api.permissions import refusal
-from depalma.master.api.problems import Problem
-from depalma.master.api.request_parsing import query_choice, query_integer
+from depalma.master.api.problems import Problem, bad_field
+from depalma.master.api.request_parsing import integer, query_choice, query_integer
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.routes.archived_jobs import or_archived
-from depalma.master.api.routes.jobs import find_job
+from depalma.master.api.routes.jobs import find_job, whole_view
 from depalma.master.api.routes.logs import ASK_S, MAX_LOG_BYTES
 from depalma.master.api.routes.tasks import find_task, no_logs
+from depalma.master.api.schemas import JobEndings
 from depalma.master.state.queries.views import task_view
 from depalma.master.state.queries.working_directories import directories_of
 from depalma.model import AttemptRef
@@ -31,6 +32,7 @@ from depalma.model.data.working_directory import (
     LeftoverFile,
 )
 from depalma.model.jobs import script_of
+from depalma.model.output.lines import MAX_CONTENTS
 from depalma.model.protocols.agents import Output
 
 
@@ -48,6 +50,22 @@ async def folders(api: Api, request: web.Request) -> web.StreamResponse:
             script_digest=script.text.digest if script else "",
         )
     return api.reply(request, directories)
+
+
+async def endings(api: Api, request: web.Request) -> web.StreamResponse:
+    """Shows the jobs of `jobs=4,5,9` as a wait does, with their folders. Stops at one that is not live and ended."""
+    ids = [integer(text, "jobs", least=1) for text in request.query.get("jobs", "").split(",")]
+    if len(ids) > MAX_CONTENTS:
+        raise bad_field("jobs", f"{len(ids)} ids", f"up to {MAX_CONTENTS}")
+    found, slices = JobEndings([], []), Slices()
+    for job in map(api.state.jobs.get, ids):
+        if job is None or not job.is_final:
+            break
+        found.jobs.append(await whole_view(api, request, job, is_awaited=True))
+        may_read = api.caller.role in Permission.OUTPUT.roles and api.caller.may_read(job)
+        found.folders.append(await in_slices(directories_of(job)) if may_read else None)
+        await slices.pause_if_due()
+    return api.reply(request, found)
 
 
 async def read(api: Api, request: web.Request) -> web.StreamResponse:
@@ -137,6 +155,8 @@ def _piece(answer: Output, offset: int) -> web.Response:
 ROUTES = (
     Route("GET", "/v1/jobs/{job}/folders", Permission.OUTPUT, folders, Mode.READ,
           "Show where tasks ran and what they left", query=READ_QUERY, returns=JobDirectories),
+    Route("GET", "/v1/job-endings", Permission.VIEW, endings, Mode.READ, "Show how up to 250 jobs have ended",
+          query=READ_QUERY | {"jobs"}, returns=JobEndings),
     Route("GET", "/v1/tasks/{task}/left-files", Permission.OUTPUT, or_archived(read, no_logs), Mode.READ,
           "Read the files left in a scratch directory", query=READ_QUERY | {"part", "attempt", "offset"}),
     Route("GET", "/v1/tasks/{task}/live-files", Permission.OUTPUT, or_archived(read_live, no_logs), Mode.READ,
