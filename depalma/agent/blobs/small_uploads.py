@@ -50,7 +50,7 @@ class SmallUploads:
             contents = await asyncio.to_thread(lambda: {one: (cache.directory / one).read_bytes() for one in digests})
             if not self._blobs.is_linked.is_set():  # See `plain_blobs.NOT_ADMITTED`.
                 return False
-            await self._blobs.ask_leader("small-blobs", msgspec.to_builtins(contents))
+            await self._blobs.ask_leader("small-blobs", msgspec.to_builtins({"contents": contents}))
         except (BadBlob, UnknownBlob, OSError) as error:
             log.info("%d small blobs cannot be stored together: %s", len(digests), error)
             return False

@@ -276,11 +276,12 @@ class BlobService:
         """Like `put` for several blobs, by their digests, with one request to each peer."""
 
         async def send(peer: str, _: str) -> bool:
-            has_stored = await self.ask_peer(peer, SMALL_PATH, msgspec.msgpack.encode(contents)) is not None
+            has_stored = await self.ask_peer(peer, SMALL_PATH, body) is not None
             for digest in contents if has_stored else ():
                 self._note_holder(digest, peer)
             return has_stored
 
+        body = msgspec.msgpack.encode({"contents": contents})
         await self.put_small_here(contents)
         for digest in contents:  # One round is enough for all, unless it fails.
             await self._until_majority(digest, send, self._peers.keys())

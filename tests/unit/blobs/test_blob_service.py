@@ -57,7 +57,7 @@ class Node:
 
     async def _store_small(self, request: web.Request) -> web.StreamResponse:
         self.requests.append(request.method)
-        await self.blobs.put_small_here(msgspec.msgpack.decode(await request.read()))
+        await self.blobs.put_small_here(msgspec.msgpack.decode(await request.read())["contents"])
         return web.Response()
 
     async def _serve(self, request: web.Request) -> web.StreamResponse:

@@ -8,6 +8,7 @@ import hmac
 from collections.abc import AsyncIterator, Awaitable, Callable
 
 from aiohttp import web
+from msgspec import Struct
 
 from depalma.common.blob_files.errors import BadBlob
 from depalma.common.security.tokens import proof
@@ -29,7 +30,15 @@ from depalma.model.data.manifests import Bytes
 from depalma.model.protocols.agents import HOST_HEADER
 
 _ADMISSION = BodyDecoder(AdmissionRequest)
-_SMALL = BodyDecoder(dict[Digest, bytes])
+
+
+class SmallBlobs(Struct, frozen=True, forbid_unknown_fields=True):
+    """Several blobs in one request."""
+
+    contents: dict[Digest, bytes] = {}  #: by their SHA-256
+
+
+_SMALL = BodyDecoder(SmallBlobs)
 
 
 async def put(api: Api, request: web.Request) -> web.StreamResponse:
@@ -57,14 +66,14 @@ async def put_here(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def put_small(api: Api, request: web.Request) -> web.StreamResponse:
-    """Stores small blobs, by their SHA-256, and answers when a majority of masters has all of them on disk."""
-    await api.services.blobs.put_small(await api.parsed(request, _SMALL))
+    """Stores small blobs, and answers when a majority of masters has all of them on disk."""
+    await api.services.blobs.put_small((await api.parsed(request, _SMALL)).contents)
     return api.reply(request, Empty())
 
 
 async def put_small_here(api: Api, request: web.Request) -> web.StreamResponse:
     """Stores small blobs on this master."""
-    await api.services.blobs.put_small_here(await api.parsed(request, _SMALL))
+    await api.services.blobs.put_small_here((await api.parsed(request, _SMALL)).contents)
     return api.reply(request, Empty())
 
 
