@@ -134,10 +134,7 @@ class AsyncClient(
 
         Calls in quick succession are sent together in the background, as by `Client.submit`; `flush` waits for that.
         """
-        skips_log = option_checks.takes_out_durable(fn, kwargs)
         option_checks.of_call(fn, kwargs)
-        if skips_log:
-            return _FutureOnDemand((await _ready(self._sync._direct(), fn)).call(fn, args, kwargs))
         prepared = specs.function_job(fn, [(args, kwargs)], options={})
         future = LoneFuture(self._core, self._core.cancel_soon)
         await asyncio.sleep(0)  # a burst may wait for nothing else, and must not starve the loop

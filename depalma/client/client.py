@@ -97,7 +97,6 @@ class Client(
         super().__init__(lifetime.registered(core))
         self.chosen_by = chosen.origin
         self.endpoints = self._core.endpoints
-        self._direct_calls: direct_maps.ClientCalls | None = None
         _clients.add(self)
 
     # ------------------------------------------------------------ work
@@ -116,14 +115,8 @@ class Client(
 
         It returns when the cluster has the job, except in a tight loop: those calls are sent together in the
         background, and `future.job_id` or `flush` waits for that.
-
-        All keywords go to the function, except `durable=False` if its signature shows that it takes no such keyword.
-        The call then skips the log, and ends with this program. `executor(durable=False)` does that for any function.
         """
-        skips_log = option_checks.takes_out_durable(fn, kwargs)
         option_checks.of_call(fn, kwargs)
-        if skips_log:
-            return self._direct().call(fn, args, kwargs)
         prepared = self._core.with_project(specs.function_job(fn, [(args, kwargs)], options={}), in_loop=True)
         future = LoneFuture(self._core, self._core.cancel_soon)
         self._core.single_calls.submit(prepared, future, at_once=lifetime.ending or self._core.closed)
@@ -233,12 +226,6 @@ class Client(
     def steps(self, graph: str) -> dict[str, JobHandle]:
         """Returns by step the jobs of your newest graph of a name, or of anybody's `"graph:42"`. Errors: Rejected."""
         return {step: JobHandle(self, job) for step, job in self._run(find_steps(graph)).items()}
-
-    def _direct(self) -> direct_maps.ClientCalls:
-        """Returns the executor that all calls of `submit` with `durable=False` share, and so its job and workers."""
-        if self._direct_calls is None or self._direct_calls.is_cancelled:
-            self._direct_calls = direct_maps.ClientCalls(self._core, name="calls")
-        return self._direct_calls
 
     def _start(self, prepared: specs.PreparedJob, *, watch: bool) -> JobHandle:
         """Submits a job and returns its handle.

@@ -148,7 +148,8 @@ class World:
         if not isinstance(place, Link):
             self.read[reader.key] = int(place) if isinstance(place, bytes) else place
         elif (connection := self.connections[place]).is_cut or connection.is_closed:
-            self.after(1, partial(self.in_program, lambda: (self.plan.lose(place), self.plan.locate(reader, reader))))
+            self.after(1, partial(self.in_program, partial(self.plan.lose, place)))
+            self.after(1, partial(self.in_program, partial(self.plan.locate, reader, reader)))
         else:
             self.read[reader.key] = connection.values[reader.key]
 

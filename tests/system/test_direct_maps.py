@@ -1,8 +1,7 @@
-"""`client.map` and `client.submit` with `durable=False`, for threads and for asyncio."""
+"""`client.map` with `durable=False`, for threads and for asyncio."""
 
 import asyncio
 import operator
-import os
 import signal
 import threading
 
@@ -27,7 +26,7 @@ def test_a_map_is_a_sequence_of_futures_that_further_calls_can_take(client):
     assert list(sizes.results(60)) == [1, LARGE, 3]
     assert (len(sizes), sizes[-1].result(), sizes.wait(60).state) == (3, 3, "succeeded")
     assert sorted((call.index, call.result()) for call in sizes.as_completed(60)) == [(0, 1), (1, LARGE), (2, 3)]
-    assert client.submit(operator.getitem, sizes, 1, durable=False).result(60) == LARGE
+    assert client.map(operator.getitem, [sizes], [1], durable=False)[0].result(60) == LARGE
     assert list(map(len, blocks.results(60))) == [1, LARGE, 3]
     assert client.job(sizes.id).wait(60).view().name == "len"
 
@@ -59,7 +58,7 @@ def test_what_needs_tasks_is_refused(client):
     with pytest.raises(ValueError, match="shorter"):
         client.map(pow, [1, 2], [1], durable=False)
     with pytest.raises(TypeError, match="lock"):
-        client.submit(str, threading.Lock(), durable=False)
+        client.map(str, [threading.Lock()], durable=False)
 
 
 def test_a_durable_job_gives_its_values_to_such_calls(client):
@@ -67,26 +66,10 @@ def test_a_durable_job_gives_its_values_to_such_calls(client):
     twin = client.job(blocks.id)
 
     assert list(client.map(lambda a, b: len(a + b), blocks, twin, durable=False).results(60)) == [2, 2 * LARGE, 6]
-    assert client.submit(lambda all, one: len(b"".join(all) + one), twin, blocks[2], durable=False).result(60) == (
-        LARGE + 7
-    )
+    whole = client.map(lambda all, one: len(b"".join(all) + one), [twin], [blocks[2]], durable=False)
+    assert whole[0].result(60) == LARGE + 7
     failed = client.map(abs, ["text"])
     assert isinstance(client.map(str, failed, durable=False)[0].exception(60), TypeError)
-
-
-def test_single_calls_share_a_job_and_the_workers_of_durable_ones(client):
-    futures = [client.submit(abs, -number, durable=False) for number in range(5)]
-    assert [future.result(60) for future in futures] == list(range(5))
-    (job,) = {future.job_id for future in futures}
-
-    client.cancel(job)
-    client.job(job).wait(60)
-    client.submit(abs, 0, durable=False).exception(60)  # It may be the first to learn of the cancellation.
-    assert client.submit(os.getcwd, durable=False).result(60) != os.getcwd()
-
-
-def test_a_function_that_takes_the_keyword_gets_it(client):
-    assert client.submit(lambda durable: durable, durable=False).result(60) is False
 
 
 async def test_asyncio_has_the_same(cluster):
@@ -100,8 +83,6 @@ async def test_asyncio_has_the_same(cluster):
         ended = {call.index: call async for call in sizes.as_completed()}
         assert (await ended[1].result(), ended[2].state) == (LARGE, "cancelled")
         assert (await blocks.wait(60)).state == "failed"
-        block = await client.submit(os.urandom, LARGE, durable=False)
-        assert await (await client.submit(len, block, durable=False)) == LARGE
         assert not await sizes.cancel()
 
 
@@ -115,7 +96,7 @@ def test_a_map_takes_the_functions_that_a_durable_one_takes(client):
         def __call__(self, _):
             return self.setups
 
-    offset = client.submit(abs, -1, durable=False)
+    offset = client.map(abs, [-1], durable=False)[0]
     assert list(client.map(lambda number: number + offset, [1, 2], durable=False).results(60)) == [2, 3]
     assert set(client.map(Model(), range(6), durable=False).results(60)) == {1}
     assert list(client.map("operator:neg", [1], durable=False).results(60)) == [-1]

@@ -67,7 +67,6 @@ class DirectJob:
     def __init__(self, core: ClientCore) -> None:
         self.pending = PendingFutures(core.connections)
         self.closed = False
-        self.was_cancelled = False  #: by somebody else, as far as a pilot has told
         self._core = core
         self._program: Program | None = None
         self._expected = Expected(False, None)
@@ -242,7 +241,6 @@ class _PilotFuture(TaskFuture[None]):
     def settle(self, job: int, result: TaskResult, *_: Any, **__: Any) -> None:
         """Passes the pilot's result on. Its output and its files were shown as those of any task."""
         if not self.done():
-            self._lane.owner.was_cancelled |= result.state == "cancelled"
             shown = replace(result, tail=None, leftover_files=())
             self._program.post(partial(self._program.plan.pilot_ended, self._lane, job, shown))
             self._complete(self.set_result, None)
@@ -251,7 +249,6 @@ class _PilotFuture(TaskFuture[None]):
         """Passes on that the pilot was refused, or that its result will never come."""
         if getattr(error, "code", "") == "job_closed":
             error = JobCancelled("the job of the call was cancelled")
-            self._lane.owner.was_cancelled = True
         if not self.done():
             self._post_failure(error)
             self._complete(self.set_result, None)

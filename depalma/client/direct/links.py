@@ -7,7 +7,7 @@ import ssl
 import threading
 import time
 from contextlib import closing
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from depalma.client.http import sockets
 from depalma.client.http.connections import ConnectionPool, HttpConnection
@@ -137,7 +137,7 @@ class Links:
     def upload(self, host: Introduction, key: int, data: Data) -> None:
         """Sends a value to a host, which says by a message whether it has stored it."""
         with closing(self._connect(host)) as connection:
-            connection.request("PUT", f"{wire.VALUES_PATH}{key}", data, _authorised(host.ticket))
+            connection.request("PUT", f"{wire.VALUES_PATH}{key}", cast(bytes, data), _authorised(host.ticket))
             if (status := connection.getresponse().status) != 200:
                 raise ConnectionError(f"{host.name} answers HTTP {status}")
 

@@ -116,7 +116,7 @@ class Program:
         with suppress(DepalmaError):
             for call, link, secret in self.ask(self._unused_values) if keeps_values else ():
                 with suppress(OSError):
-                    call.data = self._links.download(link.host, secret)
+                    call.data = bytes(self._links.download(link.host, secret))  # Each reader gets a copy.
         self.post(self._end_loop)
         if self._thread is not None:
             self._thread.join()

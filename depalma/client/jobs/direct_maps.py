@@ -1,4 +1,4 @@
-"""`Client.map` and `Client.submit` with `durable=False`: an executor that behaves as their durable forms do."""
+"""`Client.map` with `durable=False`: an executor that behaves as a durable map does."""
 
 from __future__ import annotations
 
@@ -62,20 +62,8 @@ class ClientCalls(Executor):
         super().__init__(CoreOwner(core), **options)
         dask_shuffles.end(self)
 
-    @property
-    def is_cancelled(self) -> bool:
-        """Whether somebody has cancelled its job, which then takes no calls."""
-        return bool(getattr(self._job, "was_cancelled", False))
-
     def _surrounded(self, prepared: PreparedJob) -> PreparedJob:
         return prepared
-
-    def call(self, fn: Function, args: tuple[Any, ...], kwargs: dict[str, Any]) -> CallFuture:
-        """Submits one call."""
-        future = CallFuture()
-        self._add_or_raise(future, self._callee(fn), args, kwargs)
-        self._finish_if_late()
-        return future
 
     def call_each(self, fn: Function, iterables: Sequence[Any], *, strict: bool) -> list[CallFuture]:
         """Submits the calls of a map, and takes no more. After an error, those so far are cancelled."""
@@ -85,18 +73,15 @@ class ClientCalls(Executor):
             for index, (args, kwargs) in enumerate(functions.one_call_each(*map(_items_of, iterables), strict=strict)):
                 futures.append(CallFuture())
                 futures[-1].index = index
-                self._add_or_raise(futures[-1], callee, args, kwargs)
+                self._add(futures[-1], callee, args, kwargs)
+                if futures[-1]._refusal is not None:  # Only a pool leaves an error of pickling to the future.
+                    raise futures[-1]._refusal
         except BaseException:
             self._job.cancel()
             raise
         self._job.close()
         self._finish_if_late()
         return futures
-
-    def _add_or_raise(self, future: CallFuture, *call: Any) -> None:
-        self._add(future, *call)
-        if future._refusal is not None:  # Only a pool leaves an error of pickling to the future.
-            raise future._refusal
 
 
 def for_map(core: ClientCore, fn: Function, by_reference: bool, options: FunctionOptions) -> tuple[ClientCalls, Any]:

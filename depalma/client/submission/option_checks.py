@@ -80,36 +80,23 @@ def _check(name: str, value: Any) -> None:
         raise bad_option(name, value, f"{allowed} that is not negative")
 
 
-def takes_out_durable(fn: Function, keywords: dict[str, object]) -> bool:
-    """Removes `durable` from the keywords of `Client.submit`, unless the function takes it. Returns if it was False."""
-    if "durable" not in keywords or "durable" not in _refused_options(fn, keywords):
-        return False
-    if not isinstance(durable := keywords.pop("durable"), bool):
-        raise bad_option("durable", durable, "True or False")
-    return not durable
-
-
 def of_call(fn: Function, keywords: Mapping[str, object]) -> None:
     """Refuses `submit(f(x))` and `submit(f, x, cpus=2)`. Errors: TypeError."""
     if isinstance(fn, str):
         return
     if not callable(fn) and not isinstance(fn, StoredValue):
         raise TypeError(f"a function is needed, not {type(fn).__name__}: write submit(f, x), not submit(f(x))")
-    for name in _refused_options(fn, keywords):
-        raise TypeError(
-            f"{functions.display_name(fn)}() takes no {name!r}, and submit passes all keywords to the function; "
-            f"for the option: client.executor({name}=…).submit(…)"
-        )
-
-
-def _refused_options(fn: Any, keywords: Mapping[str, object]) -> list[str]:
-    """Returns those keywords that are names of options, and that the function is known not to take."""
     if not keywords or _KEYWORDS.isdisjoint(keywords):
-        return []
+        return
     try:
         parameters = inspect.signature(fn, follow_wrapped=False).parameters
     except (TypeError, ValueError):  # The function has no signature to inspect.
-        return []
+        return
     if any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters.values()):
-        return []
-    return [name for name in keywords if name in _KEYWORDS and name not in parameters]
+        return
+    for name in keywords:
+        if name in _KEYWORDS and name not in parameters:
+            raise TypeError(
+                f"{functions.display_name(fn)}() takes no {name!r}, and submit passes all keywords to the function; "
+                f"for the option: client.executor({name}=…).submit(…)"
+            )

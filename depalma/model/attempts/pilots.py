@@ -17,8 +17,7 @@ if TYPE_CHECKING:
 KEPT_FAILURES = 5
 #: Why any other job with `durable=False` is refused.
 ONLY_CALLS_SKIP_THE_LOG = (
-    "durable=False is only for the calls of a running Python program, in executor(), map() and submit(); "
-    "leave it out here"
+    "durable=False is only for the calls of a running Python program, in executor() and map(); leave it out here"
 )
 
 
