@@ -147,9 +147,9 @@ class ClientCore:
             large_data.recent.forget()
 
     def _end_direct_calls(self) -> None:
-        """Fails the unfinished calls that skip the log, closes the jobs of their pilots, and leaves their hosts."""
+        """Fails the unfinished calls that skip the log, and closes the jobs of their pilots."""
         for program in self.programs.values():
-            program.stop(keeps_values=not is_ctrl_c(sys.exception()))
+            program.stop()
         if self.programs and not in_background():
             self.flush(_CLOSE_S, close_jobs=True)
 

@@ -23,7 +23,7 @@ def run_program(seed: int, plan: type[Plan] = Plan, *, has_faults: bool = True) 
     at_s, durations = 0.0, random.choice([(0.001,), (0.001, 0.02), (0.001, 0.001, 0.5), (0.3, 4.0)])
     for key in range(1, random.randint(5, 80)):
         sources = tuple(dict.fromkeys(random.choices(calls[-8:], k=random.choice([0, 1, 1, 2, 3])) if calls else ()))
-        call = Call(key, pickled=b"", sources=sources, future=key)
+        call = Call(key, pickled=bytes(random.choice([0, 0, 2000])), sources=sources, future=key)
         call.lane = world.lanes[random.random() < 0.15]
         call.attachments = {attachment: "digest"} if random.random() < 0.2 else {}
         ending = random.choices(["succeeded", "failed", "crashes"], [100, 1, 1])[0]
@@ -64,6 +64,11 @@ def run_program(seed: int, plan: type[Plan] = Plan, *, has_faults: bool = True) 
     assert not any(connection.values for connection in world.connections.values()), "values remain"
     assert (plan_.lanes, plan_.pilots, [host.pilots for host in world.hosts if host.pilots]) == ({}, {}, [])
     return world
+
+
+@pytest.fixture(autouse=True)
+def _short_histories(monkeypatch) -> None:
+    monkeypatch.setattr("depalma.client.direct.plan.HISTORY_BYTES", 8000 - 2 * LARGE_BYTES)
 
 
 @pytest.mark.parametrize("batch", [0, *(pytest.param(batch, marks=pytest.mark.long) for batch in range(1, 10))])

@@ -170,6 +170,13 @@ class World:
 
         self.after(self.random.expovariate(20), move)
 
+    def keep(self, call: Call, source: Link, secret: str) -> None:
+        def read() -> None:
+            number = self.connections[source].values.get(call.key)
+            self.in_program(partial(self.plan.kept, call, None if number is None else b"%d" % number))
+
+        self.after(self.random.expovariate(20), read)
+
     def close(self, link: Link) -> None:
         self._carry(self.connections[link], "to host", partial(self._close, self.connections[link]))
 

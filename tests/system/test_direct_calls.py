@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import gc
+import mmap
 import os
 import sys
+import threading
 import time
-from concurrent.futures import wait
 from concurrent.futures.process import BrokenProcessPool
 from operator import add, mul, truediv
 from pathlib import Path
 
 import pytest
 
-from depalma import Client, DepalmaError, Executor, JobCancelled, JobTimeout, LocalCluster
+from depalma import Client, Executor, JobCancelled, JobTimeout, LocalCluster
 from tests.support.direct_calls import held_values, is_alive
 from tests.system.one_master import cluster_of_two_hosts  # noqa: F401
 
@@ -146,7 +147,7 @@ def test_a_cancelled_call_is_stopped(executor: Executor, client: Client, tmp_pat
     assert isinstance(dependent.exception(WAIT_S), JobCancelled)
     wait_until(lambda: not is_alive(pid))
     future, pid = start_endless("second")
-    client.cancel(executor.job_id)
+    client.cancel(future.job_id)
     assert isinstance(future.exception(WAIT_S), JobCancelled)
     assert not is_alive(pid)
 
@@ -160,12 +161,44 @@ def test_pilots_give_way_to_a_more_urgent_job_and_keep_their_workers(executor: E
     assert before & {future.result(WAIT_S) for future in waiting[:100]}
 
 
-def test_a_closed_client_has_kept_the_values_that_nothing_has_used(cluster: LocalCluster, wait_until) -> None:
+def test_values_can_be_read_after_their_client_is_closed(cluster: LocalCluster, wait_until) -> None:
+    before = set(threading.enumerate())
     with cluster.client() as client, client.executor(durable=False) as executor:
         used = executor.submit(mul, b"x", LARGE)
         last = executor.submit(add, used, b"y")
-        wait([last], WAIT_S)
-    assert last.result() == b"x" * LARGE + b"y"
-    with pytest.raises(DepalmaError, match="the client was closed"):
-        used.result()
+    assert (used.result(), last.result()) == (b"x" * LARGE, b"x" * LARGE + b"y")
+    del used, last
     wait_until(lambda: held_values(cluster), lambda held: held == (0, 0))
+    wait_until(lambda: before.issuperset(threading.enumerate()))
+
+
+def test_a_chain_forgets_the_arguments_of_its_early_calls(executor: Executor, monkeypatch, wait_until) -> None:
+    monkeypatch.setattr("depalma.client.direct.plan.HISTORY_BYTES", 100_000)
+    state = executor.submit(bytes, LARGE)
+    for number in range(100):
+        state = executor.submit(lambda state, batch: state[1:] + batch[:1], state, bytes([number]) * 50_000)
+    assert state.result(WAIT_S)[-100:] == bytes(range(100))
+
+    def kept_calls() -> int:
+        call, count = state._direct.value, 0
+        while call.sources:
+            call, count = call.sources[0], count + 1
+        return count
+
+    wait_until(kept_calls, lambda count: count < 20)
+
+
+def test_a_program_without_memory_for_a_value_keeps_it_on_its_host(executor: Executor, monkeypatch) -> None:
+    value = executor.submit(os.urandom, LARGE)
+    start = executor.submit(lambda value: value[:8], value).result(WAIT_S)
+    with monkeypatch.context() as patch, pytest.raises(MemoryError):  # noqa: PT012
+        patch.setattr("depalma.client.direct.links.new_buffer", lambda _: mmap.mmap(-1, 1 << 62))
+        value.result()
+    assert value.result()[:8] == start
+
+
+def test_more_large_values_than_open_files_fail_their_call_clearly(client: Client) -> None:
+    with client.executor(1, durable=False, max_files=64) as executor:
+        parts = [executor.submit(bytes, 70_000) for _ in range(70)]
+        assert "max_files" in str(executor.submit(len, parts).exception(WAIT_S))
+        assert executor.submit(len, parts[:9]).result(WAIT_S) == 9

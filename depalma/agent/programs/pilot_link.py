@@ -24,7 +24,6 @@ from depalma.agent.workers.messages import (
     MESSAGE_BYTES,
     CallAnswer,
     Outcome,
-    PilotCall,
     receive,
 )
 from depalma.agent.workers.pilot import in_memory
@@ -39,6 +38,11 @@ _F_GET_SEALS = 1034  # which the Pythons of conda lack
 _ANSWER = memoryview(bytearray(MESSAGE_BYTES))
 #: A worker's message is the user's word, and may be anything.
 BAD_ANSWER = (OSError, ValueError, EOFError, TypeError, LookupError, AttributeError)
+
+
+def source_table(call: Run, values: Mapping[int, Value]) -> dict[int, bytes | str]:
+    """Returns a call's `source_results`: the small values themselves, and the names of the others. Errors: KeyError."""
+    return {key: place if isinstance(place := values[key].place, bytes) else str(key) for key in call.sources}
 
 
 class PilotLink:
@@ -69,22 +73,22 @@ class PilotLink:
         asyncio.get_running_loop().remove_reader(self.sock)
         self.sock.close()
 
-    def send(self, call: Run, values: Mapping[int, Value], room_bytes: int) -> None:
-        """Gives a call to the worker. Errors: OSError, KeyError for a value that was freed."""
-        self.call = call.key
+    def send(self, call: Run, values: Mapping[int, Value], room_bytes: int, long_table: Value | None = None) -> None:
+        """Gives a call to the worker, with its `source_table` if that was too long to be made here.
+
+        Errors: OSError, KeyError for a value that was freed.
+        """
         large = {digest: values[key] for key, digest in call.attachments.items()}
-        table: dict[int, bytes | str] = {}
-        for key in call.sources:
-            place = values[key].place
-            table[key] = place if isinstance(place, bytes) else str(key)
-            if not isinstance(place, bytes):
-                large[str(key)] = values[key]
-        body = marshal.dumps((call.data, pickle.dumps(table, 5) if table else b"", list(large)))
+        large |= {str(key): values[key] for key in call.sources if not isinstance(values[key].place, bytes)}
+        if long_table is not None:
+            large["table"] = long_table
+        table = pickle.dumps("table" if long_table else source_table(call, values), 5) if call.sources else b""
+        body = marshal.dumps((call.data, table, list(large)))
         # A value in memory would count against the limit of the worker that has made it. A fork cannot hand one over.
         if self.worker.worker_key.isolated or self.attempt.job.spec.memory_bytes:
             room_bytes = 0
         is_short = len(body) <= CALL_INLINE_BYTES
-        message = marshal.dumps(tuple(PilotCall(body if is_short else b"", room_bytes, self.sends_output)))
+        message = marshal.dumps((body if is_short else b"", len(large) + (not is_short), room_bytes, self.sends_output))
         if is_short and not large:
             self.sock.send(message)
             return

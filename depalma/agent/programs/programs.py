@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import hmac
+import os
+import pickle
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
@@ -20,7 +22,7 @@ from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.programs import value_transfers
 from depalma.agent.programs.connection import ProgramConnection
-from depalma.agent.programs.pilot_link import BAD_ANSWER, PilotLink
+from depalma.agent.programs.pilot_link import BAD_ANSWER, PilotLink, source_table
 from depalma.agent.programs.values import HostValues, Value
 from depalma.agent.runner import Runner
 from depalma.agent.workers.worker_handle import WorkerHandle
@@ -39,6 +41,7 @@ IDLE_S = 0.25
 LIFE_S = 10.0
 _LOOK_S = 0.05
 _KEPT_TICKETS = 4
+_FEW_SOURCES = 64
 
 
 @dataclass
@@ -252,12 +255,35 @@ class Programs(AttemptListener):
             self._look_at(pilot, now)
             is_free = pilot.call is None and pilot.attempt.ref in connection.pilots
             if is_free and (call := connection.queue.take(pilot.lane)):
-                pilot.used_s, pilot.attempt.is_between_calls = now, False
-                try:
-                    pilot.send(call, connection.values, self._values.room_bytes)
-                except (OSError, KeyError):  # The worker is dead, or the host is out of descriptors.
-                    self._end(pilot)
+                pilot.call, pilot.used_s, pilot.attempt.is_between_calls = call.key, now, False
+                if len(call.sources) > _FEW_SOURCES:
+                    self._spawn(self._send_with_long_table(pilot, call, connection))
+                else:
+                    self._send(pilot, call, connection)
                 self._deliver(ev.CallBegan(pilot.attempt.ref))
+
+    def _send(
+        self, pilot: PilotLink, call: wire.Run, connection: ProgramConnection, table: Value | None = None
+    ) -> None:
+        try:
+            pilot.send(call, connection.values, self._values.room_bytes, table)
+        except (OSError, KeyError):  # The worker is dead, or the host is out of descriptors.
+            self._end(pilot)
+
+    async def _send_with_long_table(self, pilot: PilotLink, call: wire.Run, connection: ProgramConnection) -> None:
+        """Sends a call whose small sources may add up to gigabytes. They become one value, which a thread writes."""
+        table = None
+        try:
+            sources = source_table(call, connection.values)
+            table, descriptor = self._values.new(sum(map(len, sources.values())))
+            with os.fdopen(descriptor, "wb") as file:
+                await asyncio.to_thread(pickle.dump, sources, file, 5)
+            self._send(pilot, call, connection, table)
+        except (OSError, KeyError):
+            self._end(pilot)
+        finally:
+            if table is not None:
+                self._values.free(table)
 
     def _look(self) -> None:
         now = boottime()

@@ -18,9 +18,6 @@ import psutil
 from depalma.agent.monitor.channel import keep_descriptors_available
 from depalma.agent.workers.pilot import in_memory
 
-#: Freeing so much takes the kernel milliseconds, so it is done in a thread.
-_SLOW_TO_FREE_BYTES = 4 * 1024 * 1024
-
 
 class Value:
     """A pickle or an attachment. `place` is its bytes, the descriptor of a file in memory, or the path of a file."""
@@ -45,6 +42,7 @@ class HostValues:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.by_secret: dict[str, Value] = {}
+        self._unreleased: list[int | Path] = []
         self._used_bytes = self._limit_bytes = 0
         self._free_descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 4
 
@@ -89,10 +87,15 @@ class HostValues:
         """Gives up a value. Whoever reads it just now can finish."""
         self.by_secret.pop(value.secret, None)
         self._count(value, -1)
-        if value.size_bytes < _SLOW_TO_FREE_BYTES:
-            _release(value.place)
-        else:
-            asyncio.get_running_loop().run_in_executor(None, _release, value.place)
+        if not isinstance(value.place, bytes):
+            self._unreleased.append(value.place)
+            if len(self._unreleased) == 1:
+                asyncio.get_running_loop().call_soon(self._release_in_thread)
+
+    def _release_in_thread(self) -> None:
+        """Closes and deletes what was freed. For large values or many, the kernel needs longer than a lease may wait."""
+        places, self._unreleased = self._unreleased, []
+        asyncio.get_running_loop().run_in_executor(None, _release, places)
 
     def _count(self, value: Value, sign: int) -> None:
         if not isinstance(value.place, Path):
@@ -106,9 +109,7 @@ class HostValues:
         return path
 
 
-def _release(place: bytes | int | Path) -> None:
-    with suppress(OSError):  # The directory is emptied when an incarnation ends.
-        if isinstance(place, int):
-            os.close(place)
-        elif isinstance(place, Path):
-            place.unlink()
+def _release(places: list[int | Path]) -> None:
+    for place in places:
+        with suppress(OSError):  # The directory is emptied when an incarnation ends.
+            (os.close if isinstance(place, int) else os.unlink)(place)  # type: ignore[arg-type]

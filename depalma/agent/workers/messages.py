@@ -51,6 +51,7 @@ class PilotCall(NamedTuple):
 
     #: its pickle, its `source_results`, and the names of the descriptors; empty = that is in one more descriptor
     body: bytes
+    descriptor_count: int
     room_bytes: int  #: A larger result goes to a file.
     sends_output: bool
 

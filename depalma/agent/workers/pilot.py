@@ -65,11 +65,22 @@ class Pilot:
             if (message := marshal.loads(data)) is None:  # More descriptors follow.
                 hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
                 resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+                continue
+            try:
+                task = self._as_task(PilotCall(*message))
+            except OSError as error:
+                failure = Outcome(error=f"the call cannot be given its arguments or files: {error}")
+                self.answer(CallAnswer(tuple(failure), None, [], is_last=True), None)
             else:
-                yield self._as_task(PilotCall(*message))
+                yield task
 
     def _as_task(self, call: PilotCall) -> WorkerTask:
-        """Makes the call's large values readable under their names, and gives it a copy of the pilot's input files."""
+        """Makes the call's large values readable under their names, and gives it a copy of the pilot's input files.
+
+        Errors: OSError.
+        """
+        if len(self._given) < call.descriptor_count:
+            raise OSError(f"its {call.descriptor_count} large values exceed the limit of open files (see max_files)")
         self._room_bytes, self.sends_output = call.room_bytes, call.sends_output
         paths = [f"/proc/{os.getpid()}/fd/{descriptor}" for descriptor in self._given]  # also for its children
         argument, sources, names = marshal.loads(call.body or read_whole(paths.pop()))

@@ -93,7 +93,7 @@ class Copies:
 
     def tidy(self, value: Value) -> None:
         """Frees a value on its hosts if no call needs it, and the program has dropped it or has a small one itself."""
-        if value.users or value.arriving or (value.is_wanted and not is_small(value)):
+        if value.users or value.arriving or value.is_being_kept or (value.is_wanted and not is_small(value)):
             return
         for link in (*value.copies, *value.asked_for):
             link.values.pop(value.key, None)

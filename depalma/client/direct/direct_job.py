@@ -48,6 +48,11 @@ class Handle:
         assert isinstance(self.value, records.Call)
         self.program.post(partial(self.program.plan.cancel, self.value))
 
+    @property
+    def job_id(self) -> int:
+        """The job of the pilots that may run the call; 0 until there is one."""
+        return int(self.value.lane.owner.id) if hasattr(self.value, "lane") else 0
+
     def __del__(self) -> None:
         value = self.value
         self.program.post(partial(self.program.plan.release, value), is_urgent=value.size_bytes > INLINE_BYTES)
@@ -107,7 +112,6 @@ class DirectJob:
         if (handle := getattr(future, "_direct", None)) is not None:
             if handle.program is not program:
                 raise ValueError(f"{future!r} belongs to another client or user: pass its result() in its place")
-            handle.value.is_for_program = False
             value: Value = handle.value
             return value
         owner = future._as_future()
@@ -269,5 +273,5 @@ def _handle_of(owner: object, program: Program, data: bytes | None, key: int | N
     key = new_key() if key is None else key
     value = _by_key.get((program.name, key))
     if value is None or value.failure is not None:  # The task may have been retried.
-        value = _by_key[program.name, key] = Value(key, len(data or b""), data)
+        value = _by_key[program.name, key] = Value(key, len(data or b""), data, history_bytes=len(data or b""))
     return handles.setdefault(program.name, Handle(program, value)), True

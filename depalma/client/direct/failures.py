@@ -10,19 +10,20 @@ from depalma.model.task_states import FAILURE_STATES
 
 #: The ending of a try whose pilot has ended in good order but without an answer, and how many of these a call may have.
 UNANSWERED, _MOST_UNANSWERED = "unanswered", 10
+_MOST_LOSSES = 50
 
 
 def may_repeat(call: Call, *more: str) -> bool:
     """Returns whether a call may run again after its tries have ended as noted, and as in `more`.
 
-    The allowances are those of a task.
+    The allowances are those of a task. Further options of retries need the log (model/attempts/pilots.py).
     """
     spec, endings = call.lane.spec, (*call.endings, *more)
     last, counts = endings[-1], Counter(endings)
     if last == UNANSWERED:
         return counts[last] < _MOST_UNANSWERED
     if last == "lost":
-        return spec.lost_retries < 0 or counts[last] <= spec.lost_retries
+        return counts[last] <= (_MOST_LOSSES if spec.lost_retries < 0 else spec.lost_retries)
     if last == "timed_out" and spec.timeout_retries >= 0:
         return counts[last] <= spec.timeout_retries
     timeouts = counts["timed_out"] if spec.timeout_retries < 0 else 0

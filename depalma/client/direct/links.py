@@ -130,7 +130,11 @@ class Links:
             response = connection.getresponse()
             if response.status != 200:
                 raise ConnectionError(f"{host.name} answers HTTP {response.status}")
-            data = new_buffer(int(response.headers["content-length"]))
+            size_bytes = int(response.headers["content-length"])
+            try:
+                data = new_buffer(size_bytes)
+            except OSError as error:  # It must not be taken for the loss of the host.
+                raise MemoryError(f"this program has no memory for a value of {size_bytes:,} bytes") from error
             response.read_into(data)
             return data
 

@@ -15,7 +15,7 @@ from depalma.client.direct import placement
 from depalma.client.direct.copies import Copies
 from depalma.client.direct.failures import UNANSWERED, for_dependents, may_repeat
 from depalma.client.direct.records import Call, Ending, Lane, Link, Outside, Pilot, Station, Value
-from depalma.errors import DepalmaError, JobCancelled
+from depalma.errors import DepalmaError, JobCancelled, JobLost
 from depalma.model import AttemptRef
 from depalma.model.protocols import direct_calls as wire
 from depalma.model.protocols.results import TaskResult
@@ -27,6 +27,9 @@ from depalma.shipping.results import Data
 SILENT_S, UNUSED_SILENT_S = 3.0, 15.0
 #: Calls that were sent ahead come back if no call has ended on their host for so long.
 STALLED_S = 0.25
+#: Once the calls and arguments behind a value take this much more memory than twice the value, the program keeps the
+#: value in their place. A record of a call counts as the second number.
+HISTORY_BYTES, _RECORD_BYTES = 256 * 1024 * 1024, 2000
 
 
 class Plan:
@@ -35,6 +38,7 @@ class Plan:
     def __init__(self, outside: Outside) -> None:
         self.slots = 0  #: of the cluster
         self.now = 0.0
+        self.refusal: BaseException | None = None  #: why no call may start any more
         self.lanes: dict[wire.LaneName, Lane] = {}  #: those with calls or pilots, oldest first
         self.pilots: dict[AttemptRef, Pilot] = {}
         self.changed: dict[Link, None] = {}  #: the links that have something to send
@@ -55,6 +59,9 @@ class Plan:
                 value.users[call] = None
                 if not value.exists:
                     call.missing.add(value)
+            if self.refusal is not None:
+                self.fail(call, self.refusal)
+                continue
             if failed := next((source for source in call.missing if source.failure is not None), None):
                 self.fail(call, for_dependents(failed))
                 continue
@@ -66,8 +73,22 @@ class Plan:
 
     def provide(self, value: Value, data: Data) -> None:
         """Takes the result of a durable task that calls wait for."""
-        value.data, value.size_bytes = data, len(data)
+        value.data, value.size_bytes, value.history_bytes = data, len(data), len(data)
         self._exists(value)
+
+    def kept(self, call: Call, data: bytes | None) -> None:
+        """Takes a value that `Outside.keep` has downloaded; None if that has failed."""
+        call.is_being_kept = False
+        if data is not None and call.state == "done" and call.failure is None:
+            call.data, call.pickled, call.sources, call.attachments = data, b"", (), {}
+        self._copies.tidy(call)
+
+    def refuse_all(self, error: BaseException) -> None:
+        """Fails the unfinished calls, and all later ones."""
+        self.refusal = self.refusal or error
+        for call in [call for lane in self.lanes.values() for call in lane.unfinished]:
+            if call.state != "done":
+                self.fail(call, error)
 
     def cancel(self, call: Call) -> None:
         """Ends an unfinished call, and those that need its value."""
@@ -288,10 +309,23 @@ class Plan:
         if call.state == "sent":
             call.data = None if result.result.digest else result.result.inline
             self._exists(call)
+            self._weigh_history(call, link)
             self._finish(call, (message.job, result))
         else:  # It was cancelled too late.
             call.is_wanted = False
         self._copies.tidy(call)
+
+    def _weigh_history(self, call: Call, holder: Link) -> None:
+        """Bounds what a chain of calls keeps in this program. What several values share counts for the first."""
+        if call.data is not None:
+            call.history_bytes = call.size_bytes
+            return
+        call.history_bytes = len(call.pickled) + _RECORD_BYTES
+        for value in (*call.sources, *call.attachments):
+            call.history_bytes, value.history_bytes = call.history_bytes + value.history_bytes, 0
+        if call.history_bytes > HISTORY_BYTES + 2 * call.size_bytes and not call.is_being_kept:
+            call.is_being_kept, call.history_bytes = True, call.size_bytes
+            self._outside.keep(call, holder, call.copies[holder])
 
     def _not_stored(self, value: Value, link: Link, problem: str) -> None:
         if not problem:
@@ -330,7 +364,11 @@ class Plan:
             user.lane.runnable.discard(user)
         self._recall_users(value)
         if isinstance(value, Call) and value.state == "done":
-            self.start(value)
+            value.endings += ("lost",)
+            if may_repeat(value):
+                self.start(value)
+            else:
+                self.fail(value, JobLost("the value of a call was lost with its host too often"))
 
     # ------------------------------------------------------------ pilots
 

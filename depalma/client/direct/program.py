@@ -37,7 +37,9 @@ T = TypeVar("T")
 _BUSY_TICK_S, _IDLE_TICK_S = 0.1, 0.5
 #: A host that could not be connected to is tried again after this time, and the user is told after so many tries.
 _RETRY_S, _QUIET_TRIES = 1.0, 5
-_CLOSED = "the client was closed, and its calls and values with durable=False have ended with it"
+#: Each of these costs the program its values on that host, and the cause may be on this side.
+_MOST_FAILED_READS = 3
+_CLOSED = "the client was closed, and its calls with durable=False have ended with it"
 
 
 class Program:
@@ -50,7 +52,8 @@ class Program:
         self.transfers = ThreadPool(16, "depalma-values")
         self.is_closed = False
         self._connections = connections
-        self._links = Links(connections, self.name)
+        self._own_connections = connections.temporary().thing  # Values may be read after the client is closed.
+        self._links = Links(self._own_connections, self.name)
         self._posted: deque[Callable[[], object]] = deque()
         self._is_woken = False
         self._sockets: dict[Link, MessageSocket] = {}
@@ -60,10 +63,10 @@ class Program:
         self._waking, self._woken = socket.socketpair()
         self._waking.setblocking(False)
         self._selector.register(self._woken, selectors.EVENT_READ)
+        self.search = HostSearch(self._own_connections, partial(self.ask, self._question), self._heard)
         self._thread = start_thread(self._run, "depalma-calls")
         if self._thread is None:
             raise RuntimeError("cannot schedule new futures after interpreter shutdown")
-        self.search = HostSearch(connections, partial(self.ask, self._question), self._heard)
 
     # ------------------------------------------------------------ for other threads
 
@@ -84,11 +87,13 @@ class Program:
         return answer.result()
 
     def download(self, call: Call, _: object, timeout_s: float | None) -> Data:
-        """Returns the value of a call from a host, once it exists. Errors: DepalmaError, TimeoutError."""
-        deadline_s = None if timeout_s is None else time.monotonic() + timeout_s
+        """Returns the value of a call from a host, once it exists. Errors: JobLost, TimeoutError, MemoryError."""
+        deadline_s, failed_reads = None if timeout_s is None else time.monotonic() + timeout_s, 0
         while call.data is None:
             answer: Future[tuple[Any, str]] = Future()
-            self.post(Posted(partial(self.plan.locate, call, answer), answer.set_exception))
+            self.post(
+                Posted(partial(self.plan.locate, call, answer), lambda error, to=answer: to.set_result((error, "")))
+            )
             place, secret = answer.result(None if deadline_s is None else deadline_s - time.monotonic())
             if isinstance(place, tuple):
                 place = error_of(place[0], place[1], place[1].result.inline if place[1].result else None)
@@ -96,33 +101,24 @@ class Program:
                 raise JobLost(f"the value was lost with its host, and cannot be computed again: {place}") from place
             if isinstance(place, Link):
                 try:
-                    data = self._links.download(place.host, secret)
+                    return self._links.download(place.host, secret)
                 except OSError as error:
-                    log.info("depalma: a value cannot be read from %s: %s", place.host.name, error)
+                    if (failed_reads := failed_reads + 1) == _MOST_FAILED_READS:
+                        raise JobLost(f"the value cannot be read from {place.host.name}: {error}") from error
                     self.post(partial(self.plan.lose, place))
-                else:
-                    call.is_for_program = False
-                    return data
         return call.data
 
-    def stop(self, *, keeps_values: bool) -> None:
-        """Fails the unfinished calls, and ends all connections.
-
-        With `keeps_values` it first downloads the values that the program has futures of and has not used yet.
-        """
+    def stop(self) -> None:
+        """Fails the unfinished calls. The connections end too, unless futures still have their values on hosts."""
+        self.post(self._leave)
         if in_background():
-            self.post(self._end_loop)
             return
-        with suppress(DepalmaError):
-            for call, link, secret in self.ask(self._unused_values) if keeps_values else ():
-                with suppress(OSError):
-                    call.data = bytes(self._links.download(link.host, secret))  # Each reader gets a copy.
-        self.post(self._end_loop)
+        with suppress(DepalmaError):  # The thread has ended.
+            if self.ask(self._holds_values):
+                self.callbacks.wait(_RETRY_S)
+                return
         if self._thread is not None:
             self._thread.join()
-        self.search.stop()
-        self.transfers.wait(_RETRY_S)
-        self.callbacks.wait(_RETRY_S)
 
     def after_fork(self) -> None:
         """Lets go of the parent's connections in a forked child, or they would outlive the parent."""
@@ -132,24 +128,26 @@ class Program:
     # ------------------------------------------------------------ the thread
 
     def _run(self) -> None:
-        error: BaseException = DepalmaError(_CLOSED)
         try:
             self._loop()
         except BaseException as bug:  # No future may wait for ever.
-            error = bug
+            self.plan.refuse_all(bug)
             raise
         finally:
             self.is_closed = True
-            for call in [call for lane in self.plan.lanes.values() for call in lane.unfinished]:
-                if call.state != "done":
-                    self.plan.fail(call, error)
             self._drop_posted()
             self._close_sockets()
             self._links.close()
+            self.search.stop()
+            self._own_connections.close()
+            self.transfers.wait(_RETRY_S)
+            self.callbacks.wait(_RETRY_S)
 
     def _loop(self) -> None:
         plan, tick_s = self.plan, 0.0
-        while not (self.is_closed or self._connections.is_closed):
+        while plan.refusal is None or self._holds_values():
+            if self._connections.is_closed:  # The client was collected.
+                self._leave()
             events = self._selector.select(_BUSY_TICK_S if plan.lanes else _IDLE_TICK_S)
             plan.now = time.monotonic()
             for key, mask in events:
@@ -167,8 +165,13 @@ class Program:
             while plan.changed:
                 self._send(plan.changed.popitem()[0])
 
-    def _end_loop(self) -> None:
-        self.is_closed = True
+    def _leave(self) -> None:
+        self.plan.refuse_all(DepalmaError(_CLOSED))
+
+    def _holds_values(self) -> bool:
+        """Returns whether a future has a value that only hosts have."""
+        values = (value for link in self._sockets for value in link.values.values())
+        return any(value.is_wanted and value.data is None for value in values)
 
     def _drop_posted(self) -> None:
         """Refuses what was posted too late."""
@@ -211,14 +214,6 @@ class Program:
         if bool(connection.unsent) != was_full:
             mask = selectors.EVENT_READ | (selectors.EVENT_WRITE if connection.unsent else 0)
             self._selector.modify(connection.sock, mask, link)
-
-    def _unused_values(self) -> list[tuple[Call, Link, str]]:
-        calls = {value: link for link in self._sockets for value in link.values.values() if link in value.copies}
-        return [
-            (call, link, call.copies[link])
-            for call, link in calls.items()
-            if isinstance(call, Call) and call.is_wanted and call.is_for_program and call.data is None
-        ]
 
     # ------------------------------------------------------------ finding hosts
 
@@ -287,6 +282,17 @@ class Program:
         connection.close()
         del self._known[link.host.name]
 
+    def keep(self, call: Call, source: Link, secret: str) -> None:
+        """Downloads a value for the plan, in the background."""
+
+        def download() -> None:
+            data = None
+            with suppress(OSError, MemoryError):  # Its history stays then.
+                data = bytes(self._links.download(source.host, secret))
+            self.post(partial(self.plan.kept, call, data))
+
+        self.transfers.submit(download)
+
     def carry(self, value: Value, source: Link | None, secret: str, target: Link) -> None:
         """Uploads a value in the background."""
         self.transfers.submit(partial(self._carry, value, source, secret, target))
@@ -297,6 +303,8 @@ class Program:
             data = value.data if source is None else self._links.download(source.host, secret)
             failing = target
             self._links.upload(target.host, value.key, data or b"")
+        except MemoryError as error:
+            self.post(partial(self.plan.receive, target, wire.NotStored(value.key, str(error))))
         except OSError as error:
             log.info("depalma: a value cannot be moved by way of %s: %s", failing.host.name, error)
             self.post(partial(self.plan.lose, failing))

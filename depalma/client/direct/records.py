@@ -30,6 +30,9 @@ class Value:
     users: dict[Call, None] = field(default_factory=dict)  #: the unfinished calls that need it
     asked_for: dict[Link, None] = field(default_factory=dict)  #: hosts that wait for a free sender
     arriving: dict[Link, Link | None] = field(default_factory=dict)  #: with the sender; None = the program
+    is_being_kept: bool = False  #: The program downloads it, in order to forget how it was made.
+    #: The memory that the program spends on being able to compute it again, unless a later value has taken that over.
+    history_bytes: int = 0
 
     @property
     def exists(self) -> bool:
@@ -51,7 +54,6 @@ class Call(Value):
     station: Station | None = None  #: while it is sent
     readers: tuple[Any, ...] = ()  #: who waits to download it
     endings: tuple[str, ...] = ()  #: the states in which its earlier tries have ended
-    is_for_program: bool = True  #: Its value has been neither an argument of another call nor downloaded.
 
 
 @dataclass(eq=False, slots=True)
@@ -130,6 +132,9 @@ class Outside(Protocol):
 
     def carry(self, value: Value, source: Link | None, secret: str, target: Link) -> None:
         """Uploads a value to a host, from the program or from another host. A link that fails is lost."""
+
+    def keep(self, call: Call, source: Link, secret: str) -> None:
+        """Downloads a value. It is answered by `Plan.kept`."""
 
     def close(self, link: Link) -> None:
         """Closes a connection."""

@@ -177,7 +177,7 @@ class TaskFuture(Future[R], FutureArgument):
     def job_id(self) -> int:
         """The job of its task; 0 while there is none."""
         self._await_job()
-        return self._job
+        return self._job or (int(self._direct.job_id) if self._direct is not None else 0)
 
     @job_id.setter
     def job_id(self, job: int) -> None:
@@ -186,7 +186,7 @@ class TaskFuture(Future[R], FutureArgument):
     @property
     def task_id(self) -> str:
         """Like `42.7`; empty until it was submitted."""
-        return f"{self._job}.{self.index}" if self.job_id else ""
+        return f"{self._job}.{self.index}" if self.job_id and self._job else ""
 
     def cancel(self) -> bool:
         """Cancels the task, which is stopped if it runs; does not wait for that. Returns False if it has ended."""

@@ -165,7 +165,7 @@ class Notices:
         message = (
             f"task {job}.{result.task} left {result.leftover_files[0]!r} in its scratch directory on {result.host}, "
             'not in your working directory. Pass cwd="." if the hosts share your directory, '
-            "or outputs=[...] to fetch such files."
+            "or outputs=[...] to fetch such files from a durable call."
         )
         try:
             warnings.warn_explicit(message, UserWarning, "depalma", 0)

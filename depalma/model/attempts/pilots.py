@@ -52,6 +52,8 @@ def option_needing_log(spec: JobSpec) -> str:
         "memory_max": spec.memory_max_bytes,
         "resume_on_timeout": spec.resume_on_timeout,
         "task_start_within_s": spec.task_start_within_s,
+        "backoff_s": spec.backoff_s,
+        "retry_exit_codes": spec.retry_exit_codes,
         "after_each": any(one.each for one in spec.after),
         "restartable": not spec.restartable,
     }
