@@ -89,7 +89,7 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         self._worker_defaults: ExecutorOptions = {"initializer": initializer, "initargs": tuple(initargs)}
         self._in_scratch = in_scratch
         self._options: FunctionOptions = specs.with_absolute_paths({**options, "durable": True})
-        self._options["durable"] = options.get("durable")  # type: ignore[typeddict-item]
+        self._options["durable"] = options.get("durable")
         self._is_durable = option_checks.is_durable_for_library(self._options)
         self._downloads = ThreadPool(4, "depalma-batches")
         #: By `Parallel`. Several use one backend at a time when they return generators.

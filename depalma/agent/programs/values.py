@@ -93,7 +93,7 @@ class HostValues:
                 asyncio.get_running_loop().call_soon(self._release_in_thread)
 
     def _release_in_thread(self) -> None:
-        """Closes and deletes what was freed. For large values or many, the kernel needs longer than a lease may wait."""
+        """Closes and deletes what was freed. For large values or many, that takes longer than a lease may wait."""
         places, self._unreleased = self._unreleased, []
         asyncio.get_running_loop().run_in_executor(None, _release, places)
 

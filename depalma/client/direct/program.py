@@ -52,7 +52,8 @@ class Program:
         self.transfers = ThreadPool(16, "depalma-values")
         self.is_closed = False
         self._connections = connections
-        self._own_connections = connections.temporary().thing  # Values may be read after the client is closed.
+        self._own_connections = connections.temporary().__enter__()  # Values may be read after the client is closed.
+        self._own_connections.holders_hidden_until_s = connections.holders_hidden_until_s
         self._links = Links(self._own_connections, self.name)
         self._posted: deque[Callable[[], object]] = deque()
         self._is_woken = False
@@ -91,9 +92,7 @@ class Program:
         deadline_s, failed_reads = None if timeout_s is None else time.monotonic() + timeout_s, 0
         while call.data is None:
             answer: Future[tuple[Any, str]] = Future()
-            self.post(
-                Posted(partial(self.plan.locate, call, answer), lambda error, to=answer: to.set_result((error, "")))
-            )
+            self.post(Posted(partial(self.plan.locate, call, answer), partial(self.tell, answer, secret="")))
             place, secret = answer.result(None if deadline_s is None else deadline_s - time.monotonic())
             if isinstance(place, tuple):
                 place = error_of(place[0], place[1], place[1].result.inline if place[1].result else None)

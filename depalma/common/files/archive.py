@@ -27,7 +27,7 @@ from typing import cast
 
 from msgspec import Struct
 
-from depalma.common.files import links, names, sparse, tar_headers, walker, whole_files
+from depalma.common.files import links, names, sparse, walker, whole_files
 from depalma.common.files.writer import Attributes, BadEntry, DirectoryWriter
 from depalma.errors import ArchiveError, ConfigError
 from depalma.model.data.ignore_rules import IgnoreRules
@@ -235,8 +235,7 @@ def unpack(source: bytes | Path, target: Path, limits: Limits = DEFAULT_LIMITS) 
     except (tarfile.TarError, zlib.error, ValueError, OverflowError, RecursionError, LookupError) as error:
         raise ArchiveError(f"not a sound archive: {error}") from error
     finally:
-        if os.path.lexists(building):
-            shutil.rmtree(building, ignore_errors=True)
+        shutil.rmtree(building, ignore_errors=True)
 
 
 def top_level_names(source: Path) -> list[str]:
@@ -294,7 +293,7 @@ def _members(reader: _Inflater, limits: Limits) -> Iterator[tarfile.TarInfo]:
     """Yields each member after checking it, while the reader stands at the beginning of its data."""
     count = size_bytes = 0
     with tarfile.TarFile(fileobj=reader, mode="r") as tar:  # type: ignore[arg-type]
-        while (member := (count and _usual_member(tar, reader)) or tar.next()) is not None:
+        while (member := tar.next()) is not None:
             # `TarFile` would keep every header in memory.
             tar.members.clear()  # type: ignore[attr-defined]
             count += 1
@@ -307,16 +306,6 @@ def _members(reader: _Inflater, limits: Limits) -> Iterator[tarfile.TarInfo]:
                 raise ArchiveError(f"{member.name[:200]!r}: {problem}")
             reader.seek(member.offset_data)
             yield member
-
-
-def _usual_member(tar: tarfile.TarFile, reader: _Inflater) -> tarfile.TarInfo | None:
-    """Does what `tar.next` does after the first member, if the next header is of the usual form. Else returns None."""
-    reader.seek(tar.offset)
-    member = None if tar.pax_headers else tar_headers.usual_member(reader.peek(tar_headers.USUAL_BYTES))
-    if member is not None:
-        member.offset_data = tar.offset + tar_headers.USUAL_BYTES
-        tar.offset = member.offset_data + member.size + -member.size % tarfile.BLOCKSIZE
-    return member
 
 
 def _unpack_into(reader: _Inflater, target: Path, limits: Limits) -> None:
@@ -447,7 +436,7 @@ class _Inflater:
         self._packed = packed
         self._limits = limits
         self._inflate = zlib.decompressobj(wbits=31)
-        self._buffer = bytearray()
+        self._buffer = b""
         self._position = 0  # of the next byte to be read
         self._in = 0  #: compressed bytes that were read
         self._out = 0  #: bytes that came of them; the ratio shows a decompression bomb
@@ -460,28 +449,21 @@ class _Inflater:
         """Skips forward to `position` by decompressing and discarding. Errors: ArchiveError for any other seek."""
         if whence != 0 or position < self._position:
             raise ArchiveError("it cannot be read from start to end")
-        while (ahead := position - self._position) > len(self._buffer):
-            next(self.pieces(ahead))
-        del self._buffer[:ahead]
-        self._position = position
+        for _ in self.pieces(position - self._position):
+            pass
         return self._position
 
     def read(self, size: int) -> bytes:
         """Returns the next `size` decompressed bytes, and fewer only at the end of the gzip. Errors: ArchiveError."""
-        data = self.peek(size)
-        del self._buffer[:size]
-        self._position += len(data)
-        return data
-
-    def peek(self, size: int) -> bytes:
-        """Is like `read`, but stays at its position."""
         # The tar reader reads an extended header at once; those of our archives are small.
         if not 0 <= size <= _HEADER_BYTES:
             raise ArchiveError("an extended header is too large")
         while len(self._buffer) < size and not self._inflate.eof:
             if not self._more():
                 raise ArchiveError("cut short")
-        return bytes(memoryview(self._buffer)[:size])
+        data, self._buffer = self._buffer[:size], self._buffer[size:]
+        self._position += len(data)
+        return data
 
     def pieces(self, size_bytes: int) -> Iterator[bytes]:
         """Yields the next `size_bytes` bytes in pieces. Errors: ArchiveError if the archive ends before."""

@@ -96,4 +96,4 @@ class GzipBlocks:
         sample = block[middle : middle + _SAMPLE_BYTES]
         if not self._compress:
             return not any(sample)  # Runs of zeros are compressed in any case, because they arrive as holes.
-        return len(block) <= _SAMPLE_BYTES or len(zlib.compress(sample, 1)) < _WORTHWHILE_RATIO * len(sample)
+        return len(zlib.compress(sample, 1)) < _WORTHWHILE_RATIO * len(sample)

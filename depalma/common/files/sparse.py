@@ -7,6 +7,7 @@ import heapq
 import os
 from bisect import bisect_right
 from collections.abc import Iterator
+from itertools import accumulate
 from typing import IO
 
 #: The offset and the length of each part of a file that holds data. The last part ends where the file ends, so it is
@@ -79,9 +80,7 @@ class FileData:
         self.extents = extents
         self.position = position  #: in the sequence, not in the file
         self._file = file
-        self._starts = [0]
-        for _, length in extents:
-            self._starts.append(self._starts[-1] + length)
+        self._starts = list(accumulate((length for _, length in extents), initial=0))
         self.size_bytes = self._starts[-1]
 
     @property
@@ -102,12 +101,9 @@ class FileData:
 
     def pieces(self) -> Iterator[bytes]:
         """Yields all bytes from the beginning."""
-        for offset, length in self.extents:
-            self._file.seek(offset)
-            missing = length
-            while missing and (piece := self._file.read(min(missing, PIECE_BYTES))):
-                missing -= len(piece)
-                yield piece
+        self.position = 0
+        while self.position < self.size_bytes and (piece := self.read(PIECE_BYTES)):
+            yield piece
 
     def write(self, data: bytes, *, makes_holes: bool = True) -> None:
         """Writes the next bytes to a buffered file. Blocks of zeros are skipped, so the caller must set its size."""

@@ -19,7 +19,7 @@ from typing import IO, Any, NamedTuple
 
 from blake3 import blake3
 
-from depalma.common.files import archive, links, names, tar_headers, walker
+from depalma.common.files import archive, links, names, walker
 from depalma.common.files.archive import Limits
 from depalma.common.files.globs import matches
 from depalma.common.files.gzip_blocks import BLOCK_BYTES, GzipBlocks
@@ -182,19 +182,15 @@ class _Packer:
         size_bytes: int = 0,
     ) -> bytes:
         """Writes the header of a member, with its time in nanoseconds. Returns what of it counts for `contents`."""
-        mode, header = walker.mode_of(status), None
-        facts = ascii((name, kind, link, size_bytes, mode & 0o100, headers)).encode()
+        info = tarfile.TarInfo(name)
+        info.type, info.linkname, info.size, info.mode = kind, link, size_bytes, walker.mode_of(status)
+        facts = ascii((name, kind, link, size_bytes, info.mode & 0o100, headers)).encode()
         # A job's script is written anew for each submission. Without times, equal scripts are stored only once.
         if name.partition("/")[0] != OWN_DIRECTORY:
             seconds, nanoseconds = divmod(abs(status.st_mtime_ns), 10**9)
             headers["mtime"] = f"{'-' if status.st_mtime_ns < 0 else ''}{seconds}.{nanoseconds:09}"
-            if kind == tarfile.REGTYPE and len(headers) == 1:
-                header = tar_headers.usual_header(name, mode, size_bytes, headers["mtime"])
-        if header is None:
-            info = tarfile.TarInfo(name)
-            info.type, info.linkname, info.size, info.mode, info.pax_headers = kind, link, size_bytes, mode, headers
-            header = info.tobuf(tarfile.PAX_FORMAT)
-        self._packed.write(header)
+        info.pax_headers = headers
+        self._packed.write(info.tobuf(tarfile.PAX_FORMAT))
         return facts
 
 
@@ -322,10 +318,7 @@ class Outputs:
     ) -> None:
         self.members: dict[str, Found] = {}
         self._left_out: dict[str, str] = {}  #: the reasons, by name
-        self._entries = {
-            name: Found(name, status, f"{directory}/{name}", link, problem)
-            for name, status, _, link, problem in entries
-        }
+        self._entries = {found.name: found._replace(path=f"{directory}/{found.name}") for found in entries}
         self._former_path = former_path
         self._was_given = was_given
         self._children: dict[str, list[str]] = {"": []}  #: by directory
@@ -394,8 +387,7 @@ class Outputs:
                 continue
             seen.add(step)
             found = self._entries[name]
-            if name in self._children:
-                waiting.extend((child, is_needed) for child in self._children[name])
+            waiting.extend((child, is_needed) for child in self._children.get(name, ()))
             if found.is_special or (not is_needed and self._was_given(found)):
                 continue
             if found.problem:
@@ -445,5 +437,5 @@ def unpack(source: bytes | Path, target: Path, *, is_whole_version: bool = False
         except OSError as error:
             raise FileExistsError(f"{target}: it is there, and not empty") from error
     archive.unpack(source, target, LIMITS)
-    if not is_whole_version and os.path.lexists(target / OUTPUTS_DIRECTORY):
+    if not is_whole_version:
         shutil.rmtree(target / OUTPUTS_DIRECTORY, ignore_errors=True)
