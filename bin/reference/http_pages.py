@@ -24,7 +24,7 @@ from reference.markdown import link, page, prose, table
 SECTIONS = {
     "Jobs": "jobs job-names job-endings graphs trials graph-trials directory-choices results ranking origin queue "
     "accounting archive",
-    "Tasks": "tasks exec streams",
+    "Tasks": "tasks exec streams pilots",
     "Searching and watching": "search summary overview alerts events watch history",
     "Schedules": "schedules",
     "Data sets and blobs": "data blobs attachments storage environments images",
