@@ -40,7 +40,7 @@ def test_calls_are_no_tasks_and_their_job_counts_them(client: Client) -> None:
         assert isinstance(executor.submit(str, failed).exception(), ZeroDivisionError)
     view = client.job(executor.job_id).wait(WAIT_S).view()
     assert view.tasks.total < 100
-    assert (view.calls.succeeded, view.calls.failed) == (600, 1)
+    assert (view.calls.succeeded, view.calls.failed) == (600, 2)
     assert "ZeroDivisionError" in view.calls.last_failures[-1]
 
 

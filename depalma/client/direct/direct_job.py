@@ -19,6 +19,7 @@ from depalma.client.core import ClientCore
 from depalma.client.direct import records
 from depalma.client.direct.program import Posted, Program
 from depalma.client.direct.records import Ending, Lane, Value
+from depalma.client.direct.tally import Tally
 from depalma.client.executors.executor_job import Call, ExecutorJob
 from depalma.client.executors.futures import PendingFutures, TaskFuture, TaskReference, new_key
 from depalma.client.output.notices import Expected
@@ -76,7 +77,9 @@ class DirectJob:
         self._program: Program | None = None
         self._expected = Expected(False, None)
         self._is_cancelled = False
-        self._jobs = [ExecutorJob(core, self.pending)]  #: of pilots; a lost value may need another after `close`
+        self._tally = Tally()
+        #: The jobs of pilots. A lost value may need another after `close`.
+        self._jobs = [ExecutorJob(core, self.pending, self._tally.word)]
         self._lanes: dict[LaneName, Lane] = {}
         self._pilots: dict[Lane, tuple[bytes, PreparedJob]] = {}  #: their argument, which names the code, and their job
         self._last: tuple[PreparedJob, PreparedJob] | None = None  #: the job of the last call, and that of its pilots
@@ -175,13 +178,15 @@ class DirectJob:
             pilots_of = f"{self._program.name}.{next(_job_numbers)}"
             spec = replace(job.spec, pilots_of=pilots_of, retries=0, timeout_retries=-1, lost_retries=-1)
             self._last = job, replace(job, spec=spec)
+        pilots_of = self._last[1].spec.pilots_of
+        self._tally.unended[pilots_of] += 1
         try:
             bundle = code.bundle() if code is not None else None
         except Exception as error:  # The user's files cannot be read, or are too large.
-            call.lane = Lane(("", ()), job.spec, self)
+            call.lane = Lane((pilots_of, ()), job.spec, self)
             self._program.plan.fail(call, error)
             return
-        name = self._last[1].spec.pilots_of, (bundle.sha256,) if bundle else ()
+        name = pilots_of, (bundle.sha256,) if bundle else ()
         if name not in self._lanes:
             lane = self._lanes[name] = Lane(name, job.spec, self, self._expected.shows_output)
             self._pilots[lane] = functions.with_code(b"", code), self._last[1]
@@ -192,7 +197,8 @@ class DirectJob:
         """Submits pilots for a lane."""
         assert self._program is not None
         if self._jobs[-1].closed and not self._is_cancelled:
-            self._jobs.append(ExecutorJob(self._core, self.pending))
+            self._jobs.append(ExecutorJob(self._core, self.pending, self._tally.word))
+        self._program.jobs.add(self._jobs[-1])
         for _ in range(count):
             future = _PilotFuture(self._program, lane)
             try:
@@ -205,12 +211,16 @@ class DirectJob:
         if self._program and (self.closed or for_now) and not any(lane.unfinished for lane in self._lanes.values()):
             for lane in self._lanes.values():
                 self._program.plan.dismiss(lane)
-            if self.closed:
+            if self.closed and not self._tally.unended.total():  # A result may still wait for its pilot's output.
                 self._jobs[-1].close()
 
-    def settle(self, future: TaskFuture, ending: Ending) -> None:
+    def settle(self, future: TaskFuture, lane: Lane, ending: Ending) -> None:
         """Completes a future: at once, unless that has to print or to run callbacks, which may wait."""
         assert self._program is not None
+        is_cancelled = future.cancelled() or ending is self._program.plan.refusal
+        self._tally.note_end(lane.name[0], ending, is_cancelled=is_cancelled)
+        if self.closed and not self._tally.unended[lane.name[0]]:
+            self._program.post(self.end_if_done)
         with future._condition:  # No callback can be added meanwhile.
             is_plain = isinstance(ending, tuple) and ending[1].tail is None and not ending[1].leftover_files
             if is_plain and len(future._done_callbacks) == 1:  # type: ignore[attr-defined]

@@ -17,6 +17,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
+from weakref import WeakSet
 
 from depalma.client.direct.host_search import HostSearch
 from depalma.client.direct.links import Links, MessageSocket
@@ -51,6 +52,7 @@ class Program:
         self.callbacks = ThreadPool(1, "depalma-callbacks", linger_s=0.02)
         self.transfers = ThreadPool(16, "depalma-values")
         self.is_closed = False
+        self.jobs: WeakSet[Any] = WeakSet()  #: of pilots; the leader gives them up if this program is silent
         self._connections = connections
         self._own_connections = connections.temporary().__enter__()  # Values may be read after the client is closed.
         self._own_connections.holders_hidden_until_s = connections.holders_hidden_until_s
@@ -220,7 +222,8 @@ class Program:
         plan = self.plan
         self._known = {host: until_s for host, until_s in self._known.items() if until_s > plan.now}
         wanted = wire.HostsWanted(self.name, list(self._known), plan.doubted(), plan.slots)
-        return wanted if plan.lanes or self._known else None, bool(plan.lanes)
+        has_open_job = any(not job.closed for job in self.jobs)
+        return wanted if plan.lanes or self._known or has_open_job else None, bool(plan.lanes)
 
     def _heard(self, answer: wire.PilotHosts) -> None:
         self.post(partial(self._take_answer, answer))
@@ -260,7 +263,7 @@ class Program:
 
     def settle(self, future: Any, lane: Lane, ending: Ending) -> None:
         """Has the executor's job complete a future."""
-        lane.owner.settle(future, ending)
+        lane.owner.settle(future, lane, ending)
 
     def tell(self, reader: Any, place: object, secret: str) -> None:
         """Answers a `download`."""

@@ -14,7 +14,7 @@ from __future__ import annotations
 import logging
 import queue
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -32,6 +32,7 @@ from depalma.client.submission.specs import PreparedJob
 from depalma.client.transfers.attachments import Confirmed
 from depalma.errors import DepalmaError, NoLeader, Rejected
 from depalma.model import MAX_TASKS
+from depalma.model.attempts.pilots import CallCounts
 from depalma.model.data.submit_directory import DirectoryChoice
 from depalma.model.jobs import Dependency
 from depalma.model.protocols.results import TaskResult
@@ -63,10 +64,17 @@ class _Mark(Struct):
 class ExecutorJob:
     """The job that takes an executor's calls. When it can take no more, and was not cancelled, another follows.
 
-    If its tasks are pilots, `calls` has the futures of the calls that these run.
+    If its tasks are pilots, `calls` has the futures of the calls that these run, and `word` says by a job's
+    `pilots_of` how they have ended.
     """
 
-    def __init__(self, core: ClientCore, calls: PendingFutures | None = None) -> None:
+    def __init__(
+        self,
+        core: ClientCore,
+        calls: PendingFutures | None = None,
+        word: Callable[[str], CallCounts | None] | None = None,
+    ) -> None:
+        self._word = word
         self.id = 0
         self.pending = PendingFutures(core.connections)
         self.closed = False
@@ -196,7 +204,8 @@ class ExecutorJob:
             failed = [call.future for call in batch]
             if isinstance(error, NoLeader):  # Each later batch would wait for the whole deadline again.
                 failed = self.pending.unsent()
-            if self.closed or lifetime.ending:  # Nobody may look at these futures any more.
+            is_spare = self._word is not None and getattr(error, "code", "") == "job_closed"  # pilots after `cancel`
+            if (self.closed or lifetime.ending) and not is_spare:  # Nobody may look at these futures any more.
                 log.warning("depalma: submitting failed for %d of the calls: %s", len(failed), error)
             for future in failed:
                 future._refusal = error
@@ -263,8 +272,9 @@ class ExecutorJob:
         if tasks is None or self._cancelled:
             return
         self._former = tasks
+        word = self._word(tasks.prepared.spec.pilots_of) if self._word is not None else None
         try:
-            self._core.run(submitting.close_job(tasks.job))
+            self._core.run(submitting.close_job(tasks.job, word))
         except DepalmaError as error:  # results still come, and the cluster closes an idle job by itself
             log.info("job %d was not closed: %s", tasks.job, error)
 

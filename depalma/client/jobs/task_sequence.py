@@ -18,6 +18,7 @@ from depalma.client.results.job_results import JobResults
 from depalma.client.submission import sources
 from depalma.client.submission.specs import PreparedJob
 from depalma.errors import DepalmaError
+from depalma.model.attempts.pilots import without_calls
 from depalma.shipping.pickling import FutureArgument, Nested
 
 if TYPE_CHECKING:
@@ -97,6 +98,8 @@ class TaskSequence(JobHandleMethods, FutureArgument, Sequence[F]):
         """Returns the first index and the number of tasks; that is None while one task stands for them all."""
         if self._count is None:
             view = yield from self._latest_view()
+            if view.calls is not None:
+                raise DepalmaError(without_calls(self.id))
             yield from self._note_indices(view)
             if self._count is None and not view.awaits_tasks:
                 self._seen = view.tasks.total

@@ -534,8 +534,8 @@ class JobHandleMethods:
 
 
 def _may_grow(view: JobView) -> bool:
-    """Returns whether a job may get more tasks than it has."""
-    return view.awaits_tasks or (view.open and view.state not in FINAL_STATES)
+    """Returns whether a job may get more tasks than it has. Pilots are never counted, so `_existing` sees them."""
+    return view.awaits_tasks or view.calls is not None or (view.open and view.state not in FINAL_STATES)
 
 
 def _with_job_ids(tasks: tuple[str, ...]) -> ApiCall[list[str]]:

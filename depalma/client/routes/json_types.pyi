@@ -146,6 +146,8 @@ class CallCountsJson(TypedDict, total=False):
     succeeded: int
     failed: int
     last_failures: list[str]
+    cancelled: int
+    is_final: bool
 
 class CheckpointViewJson(TypedDict, total=False):
     version: int

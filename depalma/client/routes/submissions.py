@@ -79,9 +79,9 @@ def add_tasks(job: int, make_body: MakeBody) -> ApiCall[int]:
     return added["first"]
 
 
-def close(job: int) -> ApiCall[None]:
-    """Closes an open job to further tasks."""
-    yield from send("POST", f"/v1/jobs/{job}/close")
+def close(job: int, calls: Mapping[str, object] | None = None) -> ApiCall[None]:
+    """Closes an open job to further tasks. For a job of pilots, `calls` has the fields of its final `CallCounts`."""
+    yield from send("POST", f"/v1/jobs/{job}/close", calls)
 
 
 def end_workers(job: int, hosts: Sequence[str], wait_s: float, *, kill_late: bool) -> ApiCall[WorkersEndedJson]:

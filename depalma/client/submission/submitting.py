@@ -22,6 +22,7 @@ from depalma.client.submission.sources import SentTogether, futures_in, source_g
 from depalma.client.submission.specs import PreparedJob
 from depalma.client.transfers.attachments import Confirmed, attached_of, packed_arguments, upload_attachments
 from depalma.model import JobSpec, Payload
+from depalma.model.attempts.pilots import CallCounts
 from depalma.model.jobs import script_of
 from depalma.model.protocols.results import SESSION_HEADER, ResultsRequest
 from depalma.model.submission.reuse import ReuseForecast
@@ -196,9 +197,9 @@ def add_tasks(
     return submissions.add_tasks(job, upload_all)
 
 
-def close_job(job: int) -> ApiCall[None]:
-    """Closes an open job to further tasks."""
-    return submissions.close(job)
+def close_job(job: int, calls: CallCounts | None = None) -> ApiCall[None]:
+    """Closes an open job to further tasks. A job of pilots can succeed only with its final `calls`."""
+    return submissions.close(job, msgspec.to_builtins(calls))
 
 
 def results_request(session: str, cursors: Mapping[int, int], without_values: Iterable[int] = ()) -> Request:

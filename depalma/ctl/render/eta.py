@@ -42,7 +42,7 @@ def calls_text(view: JobViewJson) -> str:
     if not (calls := view.get("calls")):
         return ""
     failed = calls["failed"]
-    return count(calls["succeeded"] + failed, "call") + (f", {failed:,} failed" if failed else "")
+    return count(calls["succeeded"] + failed + calls["cancelled"], "call") + (f", {failed:,} failed" if failed else "")
 
 
 def tasks_text(view: JobViewJson, number_format: str = "") -> str:

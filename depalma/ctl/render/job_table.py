@@ -23,7 +23,11 @@ _REMARKABLE = counts_of("failure", "cut_short")
 
 
 def progress(job: JobViewJson) -> str:
-    """Returns `12/100`, with what has failed or was pruned: `12/100 (3 failed)`."""
+    """Returns `12/100`, with what has failed or was pruned: `12/100 (3 failed)`. Of pilots, it counts the calls."""
+    if calls := job.get("calls"):
+        ended = calls["succeeded"] + calls["failed"] + calls["cancelled"]
+        failed = f" ({calls['failed']} failed)" if calls["failed"] else ""
+        return f"{ended}/{ended if calls['is_final'] else '?'}{failed}"
     tasks = job["tasks"]
     bad = [f"{tasks[state]} {state}" for state in _REMARKABLE if tasks[state]]
     return f"{tasks_over(job)}/{tasks['total']}" + (f" ({', '.join(bad)})" if bad and tasks["total"] > 1 else "")

@@ -213,7 +213,7 @@ class JobRecord:
         self.histories: dict[int, AttemptHistory] = {}  #: by position
         self.resumption: Resumption | None = None
         self.sources: JobSources | None = None
-        self.calls = CallCounts() if spec.pilots_of else None  #: those of its pilots that have ended
+        self.calls = CallCounts() if spec.pilots_of else None  #: by its ended pilots, or by its program's word
         self.keys = TaskKeys() if spec.reuse else None
         self.done = NOTHING_DONE  #: the outcomes of finished tasks, in order of completion
         self.tally = [0] * len(WORDS)  #: finished tasks by state
@@ -383,12 +383,17 @@ class JobRecord:
             if self.held:
                 return "held"
             return "blocked" if self.waits or 0 < self.blocked == self.queued else "queued"
+        if (calls := self.deciding_calls) is not None:
+            return "cancelled" if self.cancelled else calls.state()
         for code in UNDONE_CODES:
             if self.tally[code]:
                 return WORDS[code]
-        if self.cancelled:
-            return "cancelled"
-        return "failed" if self.calls is not None and self.calls.failed else "succeeded"
+        return "cancelled" if self.cancelled else "succeeded"
+
+    @property
+    def deciding_calls(self) -> CallCounts | None:
+        """The calls of a job of pilots, which decide its end unless the cluster has ended it for a reason."""
+        return None if self.cancel_reason else self.calls
 
     @property
     def exit_code(self) -> int | None:

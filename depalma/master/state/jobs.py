@@ -71,13 +71,16 @@ class Job(JobTasks):
             self.resumption.checkpoints = {}
 
     def count_calls(self, more: CallCounts) -> None:
-        """Adds the calls that one of its pilots has run. An agent's figures and texts are kept within bounds."""
-        if (calls := self.calls) is not None:
+        """Adds the calls that a pilot has run, until the program's word replaces them. Both are kept within bounds."""
+        if self.calls is not None and not self.calls.is_final:
+            calls = CallCounts() if more.is_final else self.calls
             lines = (line[:_FAILURE_CHARACTERS] for line in more.last_failures[-KEPT_FAILURES:])
             self.calls = CallCounts(
                 min(_MOST_CALLS, calls.succeeded + max(0, more.succeeded)),
                 min(_MOST_CALLS, calls.failed + max(0, more.failed)),
                 (*calls.last_failures, *lines)[-KEPT_FAILURES:],
+                min(_MOST_CALLS, max(0, more.cancelled)),
+                more.is_final,
             )
 
     def close(self) -> None:

@@ -148,8 +148,8 @@ class JobView(Struct, frozen=True, kw_only=True):
     awaits_tasks: bool = False  #: it is to have a task for each of some files, and one task stands for them all so far
     graph: GraphStep | None = None
     cancelled_for: int | None = None  #: the job whose end has cancelled it; not kept in lists of the archive
-    #: Only with `durable=False`, where each of the `tasks` holds a worker for the calls that its program sends. A call
-    #: is counted when its task ends, which that does after ten seconds, as soon as it runs no call.
+    #: Only with `durable=False`, where each of the `tasks` holds a worker for the calls that its program sends. Until
+    #: the program says how the calls have ended, it counts the tries of the ended tasks, which last about ten seconds.
     calls: CallCounts | None = None
     #: What the caller can do now; only of a job that is shown or found, not waited for: read, retry, hold, release,
     #: suspend, resume, cancel, set, raise_priority, again, again_task, prune_task, readers, keep, remove.

@@ -152,7 +152,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     AskedOption: _seen_by(readers="field label kind value"),
     WarnedTask: _seen_by(readers="task warnings"),
     TaskCounts: _seen_by(everybody="total queued running succeeded failed cancelled lost pruned reused"),
-    CallCounts: _seen_by(everybody="succeeded failed", readers="last_failures"),
+    CallCounts: _seen_by(everybody="succeeded failed cancelled is_final", readers="last_failures"),
     Advice: _seen_by(readers="purpose command retry_with"),
     Progress: _seen_by(everybody="fraction ends_at", readers="values"),
     CurrentUse: _seen_by(everybody="tasks cpus memory_bytes max_memory_bytes gpu given_cpus memory_limit_bytes"),

@@ -6,9 +6,10 @@ dispatcher and the leases, a pilot is a task like any other.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 if TYPE_CHECKING:
     from depalma.model.jobs import JobSpec
@@ -22,16 +23,29 @@ ONLY_CALLS_SKIP_THE_LOG = (
 
 
 class CallCounts(Struct, frozen=True, gc=False):
-    """The calls that a pilot, or all pilots of a job, have run."""
+    """The tries that a pilot, or all pilots of a job, have run; or, if `is_final`, how the calls have ended."""
 
     succeeded: int = 0
     failed: int = 0
     last_failures: tuple[str, ...] = ()  #: one line each, the newest last
+    cancelled: int = 0
+    is_final: bool = False  #: It is the word of the program, with which that closes the job.
 
     def with_failure(self, error: str) -> CallCounts:
         """Returns the counts with one more call, which has failed with this error or traceback."""
-        line = error.strip().rpartition("\n")[2][:200]
-        return CallCounts(self.succeeded, self.failed + 1, (*self.last_failures, line)[-KEPT_FAILURES:])
+        line = error.strip().rpartition("\n")[2][:200].encode(errors="backslashreplace").decode()
+        return replace(self, failed=self.failed + 1, last_failures=(*self.last_failures, line)[-KEPT_FAILURES:])
+
+    def state(self) -> Literal["succeeded", "failed", "cancelled"]:
+        """Returns the state of a job that has ended with these counts. Without its program's word, it is cancelled."""
+        if self.is_final and self.failed:
+            return "failed"
+        return "succeeded" if self.is_final and not self.cancelled else "cancelled"
+
+
+def without_calls(job: int) -> str:
+    """Returns why a job of pilots cannot be retried or copied, and why its calls cannot be read."""
+    return f"job {job} was submitted with durable=False, so only its program knows its calls; run that again"
 
 
 def program_of(spec: JobSpec) -> str:

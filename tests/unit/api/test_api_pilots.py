@@ -120,7 +120,13 @@ async def test_a_job_of_pilots_shows_its_calls_and_offers_no_way_to_repeat_them(
     bench.finish(job, 1, outcome="failed", signal=9, error="killed", error_code="memory_limit")
     bench.master.apply(CloseJob("", job, time.time()))
     view = await bench.get(f"/v1/jobs/{job}")
-    assert view["calls"] == {"succeeded": 7, "failed": 1, "last_failures": ["KeyError: 1"]}
+    assert view["calls"] == {
+        "succeeded": 7,
+        "failed": 1,
+        "last_failures": ["KeyError: 1"],
+        "cancelled": 0,
+        "is_final": False,
+    }
     assert not {"retry", "again", "again_task"} & set(view["actions"])
     assert [one["command"] for one in view["advice"]] == [f"depalmactl logs {job}.1"]
     for method, path, body in (
@@ -149,6 +155,7 @@ async def test_a_token_has_only_its_own_programs_and_others_read_no_failures(ben
     answer = await bench.post("/v1/pilots", {"program": "p", "slots": 4}, headers=tokens["ann"])
     assert [(order.user, order.ticket) for order in admitted] == [("ann", answer["hosts"][0]["ticket"])]
     bench.finish(job, 0)
-    bench.master.apply(CloseJob("", job, time.time()))
+    word = {"failed": 1, "last_failures": ["KeyError: 'secret'"], "is_final": True}
+    await bench.post(f"/v1/jobs/{job}/close", word, headers=tokens["ann"])
     assert "secret" in (await bench.get(f"/v1/jobs/{job}", headers=tokens["ann"]))["reason"]
     assert "secret" not in str(await bench.get(f"/v1/jobs/{job}", headers=tokens["bob"]))

@@ -131,7 +131,7 @@ class Scene:
         job = self._submit(situation, spec)
         self.bench.assign(job, 0)
         self.bench.finish(job, 0, calls=CallCounts(0, 1, (error,)))
-        self.master.apply(c.CloseJob("", job, time.time()))
+        self.master.apply(c.CloseJob("", job, time.time(), CallCounts(0, 1, (error,), is_final=True)))
         return job
 
     def _submit(self, situation: str, spec: JobSpec) -> int:

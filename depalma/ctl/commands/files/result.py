@@ -105,8 +105,13 @@ def result(
     if code:
         save_code(session, number, folder, force=force)
         return
+    view = session.run(job_routes.job(number))
+    if view.get("calls"):
+        from depalma.model.attempts.pilots import without_calls  # loads msgspec
+
+        raise failures.Failure(without_calls(number), code="no_result")
     checkpoint = checkpoint or checkpoint_version is not None
-    if (checkpoint or folder is not None) and session.run(job_routes.job(number))["removed"]:
+    if (checkpoint or folder is not None) and view["removed"]:
         raise failures.Failure(f"the files and checkpoints of job {number} were removed", code="output_gone")
     if checkpoint:
         if raw or everything or attempt:

@@ -294,7 +294,12 @@ def _task_lines(job: JobViewJson, only_task: TaskViewJson | None) -> Lines:
         ]
         if tasks["reused"]:
             counts[-1] += f"; {tasks['reused']:,} reused (see: depalmactl why {job['id']})"
-        return [("Tasks", f"{tasks['total']:,}" + (f": {', '.join(counts)}" if counts else ""))]
+        return [
+            (
+                "Pilots" if job.get("calls") else "Tasks",
+                f"{tasks['total']:,}" + (f": {', '.join(counts)}" if counts else ""),
+            )
+        ]
     attempt, outage = only_task["attempt"], only_task["outage"]
     return [
         ("Host", outage_text(outage, "this task") if outage else only_task["host"]),
@@ -307,9 +312,10 @@ def _call_lines(job: JobViewJson) -> Lines:
     """Returns the lines of a job with `durable=False`: its counts of calls and their last failures."""
     if not (calls := job.get("calls")):
         return []
-    so_far = "; counted about every ten seconds" if job["finished_at"] is None else ""
+    cancelled = f", {calls['cancelled']:,} cancelled" if calls["cancelled"] else ""
+    so_far = "" if calls["is_final"] else "; these are tries, counted about every ten seconds"
     return [
-        ("Calls", f"{calls['succeeded']:,} succeeded, {calls['failed']:,} failed{so_far}"),
+        ("Calls", f"{calls['succeeded']:,} succeeded, {calls['failed']:,} failed{cancelled}{so_far}"),
         *(("Failed call", clean(line)) for line in calls["last_failures"]),
         ("Durable", "no: each task only holds a worker, to which the program sends its calls"),
     ]

@@ -44,6 +44,7 @@ from depalma.master.state.steps import at_once
 from depalma.model import JobSpec, JobView
 from depalma.model.api.cluster_views import TrialView
 from depalma.model.api.quotes import Quotes
+from depalma.model.attempts.pilots import CallCounts
 from depalma.model.data.each_file import lacks_tasks
 from depalma.model.data.submit_directory import DirectoryChoice, statement_of
 from depalma.model.jobs import may_get_gpus
@@ -55,6 +56,7 @@ from depalma.upgrades.stored_names import spec_as_stored
 
 _SPEC = BodyDecoder(JobSpec)
 _ADD = BodyDecoder(TasksToAdd)
+_CALLS = BodyDecoder(CallCounts)
 _END_WORKERS = BodyDecoder(WorkersToEnd)
 
 
@@ -256,9 +258,13 @@ async def add_to(api: Api, job_id: int, added: TasksToAdd, request_id: str) -> t
 
 
 async def close(api: Api, request: web.Request) -> web.StreamResponse:
-    """Closes an open job: it gets no more tasks."""
+    """Closes an open job: it gets no more tasks.
+
+    Only a program with `durable=False` sends a body, which says how its calls have ended.
+    """
     job_id = await _id_in_path(api, request)
-    applied = await api.execute(CloseJob(idempotency_key(request), job_id, now()))
+    calls: CallCounts = await api.parsed(request, _CALLS, optional=True)
+    applied = await api.execute(CloseJob(idempotency_key(request), job_id, now(), calls if calls.is_final else None))
     return api.reply(request, Empty(), version=applied.version)
 
 
@@ -287,7 +293,7 @@ ROUTES = (
     Route("POST", "/v1/jobs/{job}/tasks", Permission.ENTER, add_tasks, Mode.WRITE, "Add tasks to an open job",
           body=_ADD, returns=TasksAdded),
     Route("POST", "/v1/jobs/{job}/close", Permission.CONTROL, close, Mode.WRITE,
-          "Close an open job: it gets no more tasks", returns=Empty),
+          "Close an open job: it gets no more tasks", body=_CALLS, returns=Empty),
     Route("POST", "/v1/jobs/{job}/end-workers", Permission.CONTROL, end_workers, Mode.WRITE,
           "Wait until the workers of an executor or a client have exited", body=_END_WORKERS, returns=WorkersEnded),
 )  # fmt: skip

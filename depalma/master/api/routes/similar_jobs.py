@@ -42,7 +42,6 @@ from depalma.master.api.submission import check_spec, prepare_command, prepare_p
 from depalma.master.api.task_copies import chosen_arguments, first_argument, spec_of_task
 from depalma.master.api.views.job_details import input_names
 from depalma.master.blobs.attached import payloads_of_spec
-from depalma.master.state.handlers.pilots import without_calls
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.awaited_ends import end_of
 from depalma.master.state.queue.dependencies import doomed
@@ -50,6 +49,7 @@ from depalma.master.state.queue.gangs import checkpoint_owner
 from depalma.model import JobSpec
 from depalma.model.api.cluster_views import TrialView
 from depalma.model.api.previews import Preview
+from depalma.model.attempts.pilots import without_calls
 from depalma.model.data.each_file import giver_of, lacks_tasks, source_text
 from depalma.model.data.submit_directory import needs_other_directory
 from depalma.model.jobs import OPTIONS, Dependency, checkpoint_dependency, merged_dependencies, script_of

@@ -12,13 +12,13 @@ from depalma.master.api.problems import Problem
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.routes.archived_jobs import or_archived
 from depalma.master.api.routes.tasks import find_task
-from depalma.master.state.handlers.pilots import without_calls
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.sources import cause_of
 from depalma.model import JobSpec
 from depalma.model.api.job_views import SourceResult, StoredCall
 from depalma.model.attempts.in_task import JOB_PROJECT
 from depalma.model.attempts.lost_variables import lost_variables_problem
+from depalma.model.attempts.pilots import without_calls
 from depalma.model.attempts.set_variables import users_variables
 from depalma.model.data.attachments import NOTHING, attached_to
 from depalma.model.data.path_claims import replaced_paths, start_of

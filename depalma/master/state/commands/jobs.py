@@ -5,6 +5,7 @@ from __future__ import annotations
 from depalma.master.state.commands.base import LogCommand
 from depalma.master.state.pairs import Pairing
 from depalma.model import JobSpec, Payload
+from depalma.model.attempts.pilots import CallCounts
 from depalma.model.submission.job_changes import JobChanges
 from depalma.model.submission.sources import SourceGroup
 
@@ -70,6 +71,7 @@ class CloseJob(LogCommand, frozen=True, tag="job.close"):
     request: str
     job: int
     at: float
+    calls: CallCounts | None = None  #: of a job of pilots: how its calls have ended, if its program closes it
 
 
 class HoldJobs(LogCommand, frozen=True, tag="job.hold"):

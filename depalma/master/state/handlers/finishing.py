@@ -136,7 +136,7 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | L
             job = touched[job_id] = state.jobs[job_id]
         host.release(ref, attempt, job.request_of(attempt), at)
         recorded.append(ref)
-        if report.calls is not None:
+        if report.calls is not None and not report.calls.is_final:  # Only the program has the last word.
             job.count_calls(report.calls)
         if report.rungs:  # It is too late to stop it, but the others are compared with it.
             pruning.enter(state, job, report.task, report.rungs, has_succeeded=report.outcome == "succeeded")

@@ -28,6 +28,9 @@ _FIELDS_FOR_AGENTS = [option.field for option in OPTIONS.values() if option.conc
 
 def change_problem(state: ClusterState, job: Job, changes: dict[str, Any], at: float) -> LogCommandRejected | None:
     """Refuses changes that the job cannot take."""
+    if job.spec.pilots_of and "retries" in changes:
+        why = "so its program repeats the calls; give the option there"
+        return LogCommandRejected("bad_field", f"retries: job {job.id} has durable=False, {why}")
     spec = changed_spec(job.spec, changes)
     # Variables cannot be changed, and those that a backup has left out would not pass.
     wrong = spec_problem(replace(spec, env={})) or readers_problem(state, spec.readers)

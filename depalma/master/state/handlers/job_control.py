@@ -26,13 +26,13 @@ from depalma.master.state.handlers.job_changes import (
     rerun_problem,
     was_cancelled,
 )
-from depalma.master.state.handlers.pilots import without_calls
 from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field, range_problem, tags_problem, text_problem
 from depalma.master.state.jobs import Job, Suspension
 from depalma.master.state.queue import sources as task_sources
 from depalma.master.state.queue.dependencies import settle_in_steps, watch
 from depalma.master.state.steps import Steps
+from depalma.model.attempts.pilots import without_calls
 from depalma.model.jobs import MAX_PRIORITY
 
 

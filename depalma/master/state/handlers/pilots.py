@@ -1,4 +1,4 @@
-"""What a job of pilots (`model/attempts/pilots.py`) may not have, and what cannot be done with it. [pure]"""
+"""What a job of pilots (`model/attempts/pilots.py`) may not have. [pure]"""
 
 from __future__ import annotations
 
@@ -19,8 +19,3 @@ def pilots_problem(spec: JobSpec) -> LogCommandRejected | None:
     if option := option_needing_log(spec):
         return LogCommandRejected("bad_field", f"{option}: not possible with durable=False; leave out one of the two")
     return None
-
-
-def without_calls(job: int) -> str:
-    """Returns why a job of pilots cannot be retried or copied, and why its calls cannot be read."""
-    return f"job {job} was submitted with durable=False, so only its program knows its calls; run that again"

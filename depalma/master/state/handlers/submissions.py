@@ -172,6 +172,8 @@ def close_job(state: ClusterState, command: CloseJob) -> Steps[Applied | LogComm
         return _unknown(command.job)
     if job.open:
         job.close()
+        if command.calls is not None:
+            job.count_calls(command.calls)
         yield from settle_in_steps(state, job, command.at)
     state.dedup.keep("close", command.request, None, command.at)
     return Applied(None, state.version)

@@ -135,6 +135,8 @@ def telling_task(job: Job) -> int:
 
     That is the first task that failed. If none did and the job ended without being cancelled, it is a cancelled task.
     """
+    if job.deciding_calls is not None:
+        return -1
     if job.first_bad >= 0 or job.cancelled or not job.is_final:
         return job.first_bad
     position = job.states.find(CANCELLED)

@@ -119,22 +119,25 @@ def job_reason(job: Job, quotes: Quotes = NO_QUOTES) -> str:
     index = telling_task(job)
     record = job.outcome(index) if index >= 0 else None
     if record is None:
-        return _failed_calls(job.calls, quotes)
+        return _undone_calls(job.calls, quotes) if job.calls is not None and job.is_final else ""
     why = _why(record) if quotes.job else _exit_status(record) or quotes.of_job(_why(record))
     return f"task {job.id}.{index} {record.state}" + (f": {why}" if why else "")
 
 
-def _failed_calls(calls: CallCounts | None, quotes: Quotes) -> str:
-    """Returns in one line how many calls of a job's pilots have failed, and why the last one did; empty if none has."""
-    if calls is None or not calls.failed:
-        return ""
+def _undone_calls(calls: CallCounts, quotes: Quotes) -> str:
+    """Returns in one line why the calls of an ended job of pilots have not all succeeded; empty if they have."""
+    if not calls.is_final:
+        return "it was closed before its program had said how its calls ended"
+    total = counted(calls.succeeded + calls.failed + calls.cancelled, "call")
+    if not calls.failed:
+        return f"{calls.cancelled} of {total} cancelled" if calls.cancelled else ""
     last = f", the last with {calls.last_failures[-1]}" if calls.last_failures and quotes.job else ""
-    return f"{calls.failed} of {counted(calls.succeeded + calls.failed, 'call')} failed{last}"
+    return f"{calls.failed} of {total} failed{last}"
 
 
 def job_cause(job: Job) -> str:
     """Returns in a few words why the first task has failed; empty if none has."""
-    record = job.outcome(job.first_bad) if job.first_bad >= 0 else None
+    record = job.outcome(job.first_bad) if job.first_bad >= 0 and job.deciding_calls is None else None
     return (record.exception or _why(record))[:_CAUSE_CHARACTERS] if record else ""
 
 
@@ -270,6 +273,7 @@ def _final_view(
 ) -> TaskView:
     """Returns the view of a finished task, with its measured usage and all attempts on record."""
     last = None
+    unstarted = "was not needed" if record.state == "succeeded" else "cancelled while it was queued"
     cpu_s, peak_memory_bytes = job.done.usage_of(index) or (None, None)
     disk_bytes = None if cpu_s is None else 0  # an attempt that was measured and wrote nothing reports no directory
     if record.directory:
@@ -298,9 +302,7 @@ def _final_view(
         code_digest=record.code_digest,
         error=record.error,
         cause=task_cause(record),
-        reason=record.reason
-        if record.host
-        else why_never_started(job, record, quotes) or "cancelled while it was queued",
+        reason=record.reason if record.host else why_never_started(job, record, quotes) or unstarted,
         attempts=_attempts(history, last),
         error_code=record.error_code,
         outputs=record.outputs,

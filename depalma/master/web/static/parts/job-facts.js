@@ -203,11 +203,12 @@ export function askedFacts({ id, asked, priority, finished_at }, formats = ROUND
 }
 
 /** The calls of a job with `durable=False`. */
-export function Calls({ job: { id, calls, finished_at } }) {
+export function Calls({ job: { id, calls } }) {
   if (!calls) return null;
   const facts = {
     Succeeded: number(calls.succeeded),
     Failed: calls.failed > 0 && number(calls.failed),
+    Cancelled: calls.cancelled > 0 && number(calls.cancelled),
     "Last failures": calls.last_failures.length > 0 && calls.last_failures.map((line) => html`<p>${code(line)}</p>`),
   };
   return html`
@@ -215,7 +216,7 @@ export function Calls({ job: { id, calls, finished_at } }) {
       <${Facts} facts=${facts} />
       <p class="note">
         This job is not durable: each task only holds a worker, to which the program sends its calls.
-        ${!finished_at && " They are counted about every ten seconds."}
+        ${!calls.is_final && " These are tries, counted about every ten seconds."}
       </p>
     <//>
   `;

@@ -92,7 +92,7 @@ export function Progress({ job }) {
   if (calls) {
     return html`
       <span class="gauge">
-        <span>${count(calls.succeeded + calls.failed, "call")}${tasks.running > 0 && ` · ${count(tasks.running, "worker")}`}</span>
+        <span>${count(calls.succeeded + calls.failed + calls.cancelled, "call")}${tasks.running > 0 && ` · ${count(tasks.running, "worker")}`}</span>
         ${calls.failed > 0 && html`<${State} state="failed">${number(calls.failed)} failed<//>`}
       </span>
     `;
