@@ -1,4 +1,4 @@
-"""Hosts, leaders and the program itself are killed and frozen under trees of calls that skip the log."""
+"""Hosts, leaders and the program itself are killed, frozen and cut off under trees of calls that skip the log."""
 
 from __future__ import annotations
 
@@ -12,10 +12,12 @@ from pathlib import Path
 
 import pytest
 
+from chaos.network import HUB
 from chaos.waiting import guarantee
 from depalma import Executor, LocalCluster
 from tests.support.direct_calls import held_values, is_alive
-from tests.system.calm import START_S
+from tests.support.separate_hosts import separate_hosts
+from tests.system.calm import CALM, START_S
 
 WAIT_S = 120
 LEAVES = 16
@@ -55,16 +57,20 @@ def tries(place: Path) -> set[int]:
     return {len(path.read_text().splitlines()) for path in place.glob("*-*")}
 
 
-def test_the_death_of_the_leader_disturbs_no_call(fresh_cluster, tmp_path: Path, wait_until) -> None:
-    cluster: LocalCluster = fresh_cluster(masters=3, agents=2, slots=2)
+@pytest.mark.parametrize("fault", ["killed", pytest.param("frozen", marks=pytest.mark.long)])
+def test_the_loss_of_the_leader_disturbs_no_call(fresh_cluster, tmp_path: Path, wait_until, fault: str) -> None:
+    cluster: LocalCluster = fresh_cluster(masters=3, agents=2, slots=2, settings=CALM, start_s=START_S)
     with cluster.client() as client, client.executor(durable=False, in_scratch=True) as executor:
         root = submit_tree(executor, tmp_path)
         await_gate(tmp_path, wait_until)
-        cluster.kill(cluster.leader())
+        leader = cluster.leader()
+        (cluster.kill if fault == "killed" else cluster.pause)(leader)
         client.command(["true"], cpus=0.1).wait(WAIT_S)
         (tmp_path / "gate").touch()
         assert root.result(WAIT_S)[0] == LEAVES
     assert tries(tmp_path) == {1}
+    if fault == "frozen":
+        cluster.resume(leader)
 
 
 @pytest.mark.parametrize("fault", ["killed", "frozen"])
@@ -83,6 +89,25 @@ def test_the_calls_and_values_of_a_lost_host_come_again(fresh_cluster, tmp_path:
             cluster.resume(host)
         del root
         wait_until(lambda: held_values(cluster), lambda held: held == (0, 0))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("cut_from", ["the masters", "the program", "the other host", "all"])
+def test_a_tree_survives_a_cut_of_one_host(tmp_path: Path, wait_until, cut_from: str) -> None:
+    with separate_hosts(tmp_path, masters=1, **SHORT_LEASES) as lab, lab.client() as client:
+        lab.network.heal()
+        with client.executor(durable=False, in_scratch=True) as executor:
+            root = submit_tree(executor, lab.shared)
+            (host, pid), _ = await_gate(lab.shared, wait_until)
+            others = {"the masters": ["m1"], "the program": [HUB], "the other host": lab.agents}
+            lab.network.cut(host, others.get(cut_from, ["m1", HUB, *lab.agents]))
+            if cut_from in ("the masters", "all"):
+                with guarantee():
+                    wait_until(lambda: not is_alive(pid))
+            (lab.shared / "gate").touch()
+            assert root.result(WAIT_S)[0] == LEAVES
+            lab.network.heal()
+    assert cut_from != "the other host" or tries(lab.shared) == {1}
 
 
 def test_a_value_is_computed_again_after_its_executor_has_ended(fresh_cluster) -> None:

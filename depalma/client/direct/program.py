@@ -137,8 +137,8 @@ class Program:
             self._drop_posted()
             self._close_sockets()
             self._links.close()
-            self.search.stop()
             self._own_connections.close()
+            self.search.stop()
             self.transfers.wait(_RETRY_S)
             self.callbacks.wait(_RETRY_S)
 
