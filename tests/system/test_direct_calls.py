@@ -202,3 +202,24 @@ def test_more_large_values_than_open_files_fail_their_call_clearly(client: Clien
         parts = [executor.submit(bytes, 70_000) for _ in range(70)]
         assert "max_files" in str(executor.submit(len, parts).exception(WAIT_S))
         assert executor.submit(len, parts[:9]).result(WAIT_S) == 9
+
+
+@pytest.mark.parametrize("options", [{}, {"memory": "500M"}], ids=["in memory", "in files"])
+def test_values_pass_between_the_sandboxes_of_a_user(client: Client, cluster: LocalCluster, options) -> None:
+    with Client(cluster.masters, token=client.add_user(f"ann{len(options)}").token) as ann:
+        here, there = (ann.executor(durable=False, on_host=host.name, **options) for host in client.hosts())
+        value = here.submit(add, b"x" * 2_000_000, b"y")
+        assert [each.submit(len, value).result(WAIT_S) for each in (here, there)] == [2_000_001] * 2
+        assert value.result()[-2:] == b"xy"
+        with client.executor(durable=False) as other, pytest.raises(ValueError, match="another client"):
+            other.submit(len, value)
+
+
+def test_a_worker_keeps_its_gpu_from_pilot_to_pilot(client: Client, wait_until) -> None:
+    client.set_host(client.hosts()[0].name, gpus=1)
+    with client.executor(durable=False, gpus=1, initializer=int) as executor:
+        first = executor.submit(os.getpid)
+        pid = first.result(WAIT_S)
+        wait_until(lambda: client.job(first.job_id).view().tasks.succeeded)
+        later = executor.submit(lambda: (os.getpid(), os.environ["DEPALMA_GPUS"]))
+        assert (later.result(WAIT_S), later.task_id != first.task_id) == ((pid, "0"), True)
