@@ -6,13 +6,14 @@ dispatcher and the leases, a pilot is a task like any other.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 if TYPE_CHECKING:
     from depalma.model.jobs import JobSpec
+    from depalma.model.task_states import TaskState
 
 #: The last failures that a pilot reports, and that its job keeps.
 KEPT_FAILURES = 5
@@ -36,7 +37,7 @@ class CallCounts(Struct, frozen=True, gc=False):
         line = error.strip().rpartition("\n")[2][:200].encode(errors="backslashreplace").decode()
         return replace(self, failed=self.failed + 1, last_failures=(*self.last_failures, line)[-KEPT_FAILURES:])
 
-    def state(self) -> Literal["succeeded", "failed", "cancelled"]:
+    def state(self) -> TaskState:
         """Returns the state of a job that has ended with these counts. Without its program's word, it is cancelled."""
         if self.is_final and self.failed:
             return "failed"
