@@ -154,3 +154,14 @@ def test_an_atexit_handler_can_do_everything(start: Start, before: str, client: 
     """)
     assert output(program) == "50000 1\n2 3\n"
     assert [view.tasks.total for view in client.jobs(name=f"last{len(before)}")] == [5]
+
+
+def test_an_atexit_handler_may_leave_direct_calls_pending(start: Start) -> None:
+    program = start("""
+        import atexit
+        @atexit.register
+        def last():
+            from depalma import Client
+            Client().executor(durable=False).submit(print, "late")
+    """)
+    assert output(program) == "late\n"

@@ -247,10 +247,11 @@ def test_a_copy_is_not_blamed_for_the_workers_of_its_original(cluster, tmp_path,
     assert f"workers of job {copy.id} " not in caplog.text
 
 
-def test_a_client_does_not_wait_the_grace_time_for_a_dead_master(fresh_cluster, caplog):
+@pytest.mark.parametrize("durable", [True, False])
+def test_a_client_does_not_wait_the_grace_time_for_a_dead_master(fresh_cluster, caplog, durable):
     cluster = fresh_cluster(masters=1, agents=1)
     with cluster.client() as client:
-        client.executor(initializer=int, grace_s=3600).submit(int).result(60)
+        client.executor(initializer=int, grace_s=3600, durable=durable).submit(int).result(60)
         cluster.kill("m1")
     assert "no master answers" in caplog.text
 
@@ -281,12 +282,15 @@ def test_a_client_that_closes_leaves_the_workers_of_an_unfinished_map_alone(clus
     assert "workers of job" not in caplog.text
 
 
-def test_an_agent_that_is_stopped_lets_idle_workers_exit_and_logs_the_late(cluster, client, tmp_path, wait_until):
+@pytest.mark.parametrize("durable", [True, False])
+def test_an_agent_that_is_stopped_lets_idle_workers_exit_and_logs_the_late(
+    cluster, client, tmp_path, wait_until, durable
+):
     def save_and_hang():
         (tmp_path / "saved").touch()
         threading.Event().wait()
 
-    executor = client.executor(initializer=partial(atexit.register, save_and_hang))
+    executor = client.executor(initializer=partial(atexit.register, save_and_hang), durable=durable)
     executor.submit(int).result(60)
     cluster.kill("h1", signal.SIGTERM, timeout_s=START_S)
     assert "since its agent was stopped" in cluster.log("h1")

@@ -504,6 +504,8 @@ class AgentCore:
         self.stopping = True
         self._hands_over = event.hands_over
         for attempt in list(self.attempts.values()):
+            if attempt.is_between_calls and self.is_running(attempt) and not self.owner.suspend:
+                continue  # This pilot takes no further call, and so ends by itself. Its worker can then exit in order.
             if event.hands_over and not self.leases.outlives_agent(attempt) and not attempt.is_being_ended:
                 attempt.grace_s = STOP_GRACE_S
                 self._execution.end(attempt, "moved", "the agent was restarted")

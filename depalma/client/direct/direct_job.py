@@ -38,11 +38,12 @@ _programs_lock = threading.Lock()
 class Handle:
     """What a future or an attachment has of its value. When the program drops it, the hosts may free the value."""
 
-    __slots__ = ("program", "value")
+    __slots__ = ("pilot", "program", "value")
 
     def __init__(self, program: Program, value: Value) -> None:
         self.program = program
         self.value = value
+        self.pilot = ""  #: the task in which the call has ended
 
     def cancel(self) -> None:
         """Cancels the call."""

@@ -186,7 +186,9 @@ class TaskFuture(Future[R], FutureArgument):
     @property
     def task_id(self) -> str:
         """Like `42.7`; empty until it was submitted."""
-        return f"{self._job}.{self.index}" if self.job_id and self._job else ""
+        if self._direct is not None:
+            return str(self._direct.pilot)
+        return f"{self._job}.{self.index}" if self.job_id else ""
 
     def cancel(self) -> bool:
         """Cancels the task, which is stopped if it runs; does not wait for that. Returns False if it has ended."""
@@ -242,7 +244,7 @@ class TaskFuture(Future[R], FutureArgument):
             state = "succeeded"
         else:
             state = f"returned {type(super().result()).__name__}"
-        task = f" {self._job}.{self.index}" if self._job else ""
+        task = f" {self.task_id}" if self._job else ""
         return f"<TaskFuture{task} {state}{f' on {self.host}' if self.host else ''}>"
 
     # ------------------------------------------------------------ for the client
@@ -256,8 +258,10 @@ class TaskFuture(Future[R], FutureArgument):
         value that may never be wanted stays on the cluster until `result` is called.
         """
         self._job, self.host, self.attempt = job, result.host, result.attempt
-        if self._direct is None:  # The task would be a pilot.
+        if self._direct is None:
             self.index = result.task
+        else:
+            self._direct.pilot = f"{job}.{result.task}"
         if self.done():
             return
         payload = result.result

@@ -120,10 +120,14 @@ class PrivateWorkers:
 
     def _end(self, deadline_s: float, *, kill_late: bool) -> list[str]:
         """Has the workers exit. Returns the problems if `kill_late` is given and work was killed, or warns of them."""
-        if not (hosts := self._all_hosts()):
-            return []
         with self.connections.temporary(deadline_s) as pool:
-            api_call.run(calls.job(self.job), pool.call)  # The long request would wait as long for a dead master.
+
+            def reach_master() -> None:
+                api_call.run(calls.job(self.job), pool.call)
+
+            if not (hosts := self._all_hosts(reach_master)):
+                return []
+            reach_master()  # The long request would wait as long for a dead master.
             call = submissions.end_workers(self.job, hosts, self.wait_s, kill_late=kill_late)
             answer = api_call.run(call, pool.call)
         self.is_settled |= not answer["lines"]
@@ -135,15 +139,21 @@ class PrivateWorkers:
                 self.warn(problem)
         return []
 
-    def _all_hosts(self) -> list[str]:
-        """Returns where tasks have run. A cancelled call tells that only when it has been stopped."""
+    def _all_hosts(self, reach_master: Callable[[], None]) -> list[str]:
+        """Returns where tasks have run. A cancelled call or a pilot tells that only when it has ended."""
+        until_s = time.monotonic() + self.wait_s
+        while not self._await_last_result() and time.monotonic() < until_s:
+            reach_master()  # Without one, no result will come.
         with self._results_changed:
-            self._results_changed.wait_for(
-                lambda: self._result_count >= self.task_count or not self._is_watched, self.wait_s
-            )
             if self._result_count < self.task_count and not self._is_job_over:
                 self.warn("the end of some of their calls is not known")
             return sorted(self._hosts)
+
+    def _await_last_result(self) -> bool:
+        with self._results_changed:
+            return self._results_changed.wait_for(
+                lambda: self._result_count >= self.task_count or not self._is_watched, 1.0
+            )
 
     @property
     def _subject(self) -> str:

@@ -13,6 +13,7 @@ stream is opened anew with the job's id.
 from __future__ import annotations
 
 import os
+import sys
 import threading
 import time
 from collections import deque
@@ -141,7 +142,7 @@ class ResultStream:
                 self._stream.stop()
             self._changed.notify_all()
         self.registry.fail(DepalmaError("the client is closed"))
-        if thread is not None and thread is not threading.current_thread():
+        if thread is not None and thread is not threading.current_thread() and not sys.is_finalizing():
             thread.join(2.0)
 
     def after_fork(self) -> None:
