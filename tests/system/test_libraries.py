@@ -356,3 +356,8 @@ def test_dask_shuffles_without_the_files_of_one_host(client):
                 through_files.compute(scheduler=executor)
     assert dask.config.get("dataframe.shuffle.method") is None
     assert sorted(len(numbers) for _, numbers in groups) == [1, 9]
+
+
+def test_joblib_takes_its_default_by_name_too(client: Client) -> None:
+    with joblib.parallel_config(backend="depalma", client=client, durable=False):
+        assert joblib.Parallel(2)(map(joblib.delayed(abs), [-1, -2])) == [1, 2]

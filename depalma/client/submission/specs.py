@@ -82,7 +82,7 @@ def function_fields(options: Mapping[str, Any], also: Iterable[str] = ()) -> dic
         if name in own and not isinstance(own[name], bool | None):
             raise bad_option(name, own[name], "True, False or None" if name == "echo" else "True or False")
     own.pop("echo", None)  # It concerns only this client.
-    if not own.pop("durable", True):  # Those that allow it have taken it out.
+    if own.pop("durable", None) is False:  # Those that allow it have taken it out.
         raise ValueError(ONLY_CALLS_SKIP_THE_LOG)
     values = fields(of_any_job, (*_OF_FUNCTIONS, *also), **own)
     if levels := log_levels.of_caller():

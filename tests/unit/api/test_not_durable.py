@@ -12,7 +12,7 @@ from tests.unit.api.test_copies import lab
 from tests.unit.api.test_option_paths import Lab
 
 __all__ = ["lab"]
-WHERE = r"only for the calls of a running Python program, in executor\(\), map\(\) and submit\(\)"
+WHERE = r"only for the calls of a running Python program, in executor\(\) and map\(\)"
 
 
 async def test_no_job_in_the_log_can_have_it(lab: Lab) -> None:
