@@ -358,6 +358,6 @@ def test_dask_shuffles_without_the_files_of_one_host(client):
     assert sorted(len(numbers) for _, numbers in groups) == [1, 9]
 
 
-def test_joblib_takes_its_default_by_name_too(client: Client) -> None:
+def test_joblib_takes_its_default_by_name_too(client) -> None:
     with joblib.parallel_config(backend="depalma", client=client, durable=False):
         assert joblib.Parallel(2)(map(joblib.delayed(abs), [-1, -2])) == [1, 2]
