@@ -17,21 +17,18 @@ REMOVED = (
     r"http: POST /v1/jobs/\{\w*\}/(exec|tunnel|attach) answer\.path",
     r"http: GET /v1/tasks/\{\w*\}/files answer\.warning",
     r"python: \S*\(keep_state\)",
-    r"python: \S*on_host_only\)?",
 )
 #: What may now be an object where it was `true`, and so is still true to a program. The changelog names these too.
 WIDENED = (r"http: POST /v1/schedules answer\.spec\.script", r"python: depalma\.model\.JobSpec\.script")
 #: Attributes that the manual did not name, and that are now methods.
 REPLACED = (r"python: depalma\.(Async)?Client\.origin\(result\)",)
-#: Parameters that stood behind one that is removed.
-MOVED = (r"python: \S*\.TaskResult\((cause|warnings|exception|has_lacked_result)\): had position",)
 
 
 def test_all_that_the_previous_release_offered_is_there_or_was_removed_on_purpose() -> None:
     (recorded,) = SURFACES.glob("*.json")
     problems = broken(json.loads(recorded.read_text(encoding="utf-8")), surface())
     excused = {pattern: [line for line in problems if re.match(f"{pattern}: is gone", line)] for pattern in REMOVED}
-    excused |= {pattern: [line for line in problems if re.match(pattern, line)] for pattern in (*REPLACED, *MOVED)}
+    excused |= {pattern: [line for line in problems if re.match(pattern, line)] for pattern in REPLACED}
     excused |= {
         pattern: [line for line in problems if re.match(f"{pattern}: may be an object", line)] for pattern in WIDENED
     }

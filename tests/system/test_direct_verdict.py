@@ -86,8 +86,8 @@ executor.submit(abs, 1).add_done_callback(lambda late: print(type(late.exception
 
 def test_a_program_that_runs_off_its_end_leaves_jobs_that_have_succeeded(cluster: LocalCluster, client: Client) -> None:
     program = """
-import depalma, joblib
-joblib.Parallel(2, backend="depalma")(joblib.delayed(abs)(number) for number in range(3))
+import depalma
+depalma.Client().map(abs, range(3), durable=False)
 executor = depalma.Executor(durable=False)
 executor.submit(abs, 1)
 """

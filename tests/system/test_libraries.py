@@ -359,5 +359,7 @@ def test_dask_shuffles_without_the_files_of_one_host(client):
 
 
 def test_joblib_takes_its_default_by_name_too(client) -> None:
+    import joblib
+
     with joblib.parallel_config(backend="depalma", client=client, durable=False):
         assert joblib.Parallel(2)(map(joblib.delayed(abs), [-1, -2])) == [1, 2]

@@ -54,6 +54,7 @@ class TaskResult(Struct, frozen=True, array_like=True, gc=False):
     error_code: str = ""
     tail: OutputTail | None = None  #: None if it printed nothing; otherwise `inline` has the output if that is short
     leftover_files: tuple[str, ...] = ()  #: the first of the files that it left in its scratch directory
+    on_host_only: bool = False  #: always False; the fields of this array are known by their places
     #: If it was cancelled because a task that it depends on has failed: the job and the result of that task.
     cause: tuple[int, TaskResult] | None = None
     warnings: tuple[str, ...] = ()  #: for its user

@@ -51,6 +51,7 @@ async def test_each_route_with_each_token(bench: Bench, route: Route) -> None:
         "visit": "k",
         "ticket": "k",
         "page": "jobs",
+        "program": "p",
     }
     path = route.path.format(**names) if "{" in route.path else route.path
     for role in ("user", "agent", "master", "wrong", "none"):

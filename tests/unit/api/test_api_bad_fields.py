@@ -135,7 +135,7 @@ async def test_bodies(stage: Bench, route: Route) -> None:
     assert "coulor" in detail
     assert "allowed: " in detail
     for body in (b"", b"nul", b"[]", b"1", b"\xff", b"[" * 10_000, b'{"jobs": NaN}', b'{"a":1}x'):
-        if body or not route.path.endswith(("/drain", "/pause", "/tokens", "/sign-ins")):  # which need none
+        if body or not route.path.endswith(("/drain", "/pause", "/tokens", "/sign-ins", "/close")):  # which need none
             assert (await refusal(stage, route, body)).startswith("body: ")
 
 

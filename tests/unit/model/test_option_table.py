@@ -22,7 +22,7 @@ FIELDS = JobSpec.__struct_fields__
 
 def test_python_has_a_typed_keyword_for_each_option() -> None:
     only_flags = {"in_scratch", "no_project"}
-    no_fields = {"echo"}
+    no_fields = {"echo", "durable"}
     assert GIVEN_BY_USERS.keys() - only_flags == {*FunctionOptions.__annotations__, "array"} - no_fields
     assert {name for name, option in GIVEN_BY_USERS.items() if option.changeable} == set(ChangeOptions.__annotations__)
 

@@ -18,6 +18,7 @@ from depalma.master.state import commands as c
 from depalma.master.state.handlers.table import HANDLERS, handler
 from depalma.master.state.queries.events import KINDS
 from depalma.upgrades.log_entries import FORMER_KINDS, RaiseFeatureLevel
+from depalma.upgrades.results_on_hosts import RecomputeResult
 from tests.unit.state.conftest import Bench
 from tests.unit.state.fuzzed_values import fuzzed
 from tests.unit.state.kind_examples import ACCEPTED, AGAIN, EVENTS, NEVER_REFUSED, REFUSED, set_stage
@@ -51,7 +52,9 @@ def stage(first_stage: Any) -> Any:
 
 def test_every_kind_of_command_has_a_handler_and_a_tag_of_its_own() -> None:
     """Also among the former kinds, which old logs hold."""
-    assert set(HANDLERS) == {*EVERY, RaiseFeatureLevel}, "mark the function that applies it with @handler"
+    assert set(HANDLERS) == {*EVERY, RaiseFeatureLevel, RecomputeResult}, (
+        "mark the function that applies it with @handler"
+    )
     tags = [kind.__struct_config__.tag for kind in (*EVERY, *FORMER_KINDS)]
     assert len(set(tags)) == len(tags)
 

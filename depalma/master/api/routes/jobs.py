@@ -56,7 +56,13 @@ from depalma.upgrades.stored_names import spec_as_stored
 
 _SPEC = BodyDecoder(JobSpec)
 _ADD = BodyDecoder(TasksToAdd)
-_CALLS = BodyDecoder(CallCounts)
+
+
+class EndedCalls(CallCounts, frozen=True, forbid_unknown_fields=True):
+    """How the calls of a program with `durable=False` have ended."""
+
+
+_CALLS = BodyDecoder(EndedCalls)
 _END_WORKERS = BodyDecoder(WorkersToEnd)
 
 

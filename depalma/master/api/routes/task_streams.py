@@ -70,13 +70,14 @@ async def connect_program(api: Api, request: web.Request) -> web.StreamResponse:
     admitted there, and keeps its newest stream with `values=1` and its newest without. After a connection that was
     closed, it waits only for 8 s.
     """
-    patience_s = _patience_s(request)
+    patience_s, for_values = _patience_s(request), query_flag(request, "values")
+    query_flag(request, "direct")  # Clients say it for every stream.
     await _confirm_token(api)
     require_upgrade(request)
     agent = _agent(api, request.query.get("host", ""))
     caller = api.caller
     users = (caller.name, *caller.submits_for) if caller.proven else ("",)
-    opens = OpenRelay(users, request.match_info["program"], query_flag(request, "values"))
+    opens = OpenRelay(users, request.match_info["program"], for_values)
     key = repr((opens, request.match_info["visit"]))
     # Also behind a proxy a closed connection counts as the program's end: one that lives can compute its values again.
     order = ConnectStream(secrets.token_hex(16), 0, key, patience_s, opens)
