@@ -24,8 +24,8 @@ FUNCTIONS = (
     "pread register_at_fork sched_getaffinity setsid statvfs sysconf tcgetpgrp "
     "O_CLOEXEC O_DIRECTORY O_NOFOLLOW O_NONBLOCK O_PATH WNOHANG"
 )
-#: Modules that are run and not imported, and the steps of Slurm's jobs, which run only on hosts.
-PROGRAMS = re.compile(r"\.(__main__$|hub\.program$|slurm\.steps\.)")
+#: Modules that are run and not imported, the steps of Slurm's jobs, which run only on hosts, and what needs Dask.
+PROGRAMS = re.compile(r"\.(__main__$|hub\.program$|slurm\.steps\.|dask_scheduler$)")
 SIGNALS_OF_WINDOWS = {"SIGABRT", "SIGFPE", "SIGILL", "SIGINT", "SIGSEGV", "SIGTERM"}
 
 

@@ -52,9 +52,8 @@ def stage(first_stage: Any) -> Any:
 
 def test_every_kind_of_command_has_a_handler_and_a_tag_of_its_own() -> None:
     """Also among the former kinds, which old logs hold."""
-    assert set(HANDLERS) == {*EVERY, RaiseFeatureLevel, RecomputeResult}, (
-        "mark the function that applies it with @handler"
-    )
+    replayed = RaiseFeatureLevel, RecomputeResult
+    assert set(HANDLERS) == {*EVERY, *replayed}, "mark the function that applies it with @handler"
     tags = [kind.__struct_config__.tag for kind in (*EVERY, *FORMER_KINDS)]
     assert len(set(tags)) == len(tags)
 

@@ -54,14 +54,13 @@ from depalma.model.submission.job_names import is_job_name
 from depalma.model.submission.reuse import ReuseForecast
 from depalma.upgrades.stored_names import spec_as_stored
 
-_SPEC = BodyDecoder(JobSpec)
-_ADD = BodyDecoder(TasksToAdd)
-
 
 class EndedCalls(CallCounts, frozen=True, forbid_unknown_fields=True):
     """How the calls of a program with `durable=False` have ended."""
 
 
+_SPEC = BodyDecoder(JobSpec)
+_ADD = BodyDecoder(TasksToAdd)
 _CALLS = BodyDecoder(EndedCalls)
 _END_WORKERS = BodyDecoder(WorkersToEnd)
 
