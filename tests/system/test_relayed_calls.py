@@ -114,6 +114,7 @@ def test_calls_go_through_a_proxy_although_the_hosts_could_be_reached(lab: Separ
             assert "depalma-relay" in [thread.name for thread in threading.enumerate()]
             lab.kill_leader()
             assert value.result(120) == bytes(3 * MIB)
+            del value  # It would keep the connection beyond the client's end.
     finally:
         lab.heal()
 

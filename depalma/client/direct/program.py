@@ -93,20 +93,19 @@ class Program:
         """Returns the value of a call from a host, once it exists. Errors: JobLost, TimeoutError, MemoryError."""
         deadline_s, failed_reads = None if timeout_s is None else time.monotonic() + timeout_s, 0
         while call.data is None:
-            answer: Future[tuple[Any, str]] = Future()
-            self.post(Posted(partial(self.plan.locate, call, answer), partial(self.tell, answer, secret="")))
-            place, secret = answer.result(None if deadline_s is None else deadline_s - time.monotonic())
-            if isinstance(place, tuple):
-                place = error_of(place[0], place[1], place[1].result.inline if place[1].result else None)
-            if isinstance(place, BaseException):
-                raise JobLost(f"the value was lost with its host, and cannot be computed again: {place}") from place
-            if isinstance(place, Link):
-                try:
-                    return self._links.download(place.host, secret)
-                except OSError as error:
-                    if (failed_reads := failed_reads + 1) == _MOST_FAILED_READS:
-                        raise JobLost(f"the value cannot be read from {place.host.name}: {error}") from error
-                    self.post(partial(self.plan.lose, place))
+            answer: Future[Any] = Future()
+            self.post(Posted(partial(self.plan.locate, call, answer), answer.set_result))
+            found = answer.result(None if deadline_s is None else deadline_s - time.monotonic())
+            if isinstance(found, memoryview):
+                return found
+            if isinstance(found, MemoryError):
+                raise found
+            if isinstance(found, tuple):
+                found = error_of(found[0], found[1], found[1].result.inline if found[1].result else None)
+            if isinstance(found, BaseException):
+                raise JobLost(f"the value was lost with its host, and cannot be computed again: {found}") from found
+            if isinstance(found, str) and (failed_reads := failed_reads + 1) == _MOST_FAILED_READS:
+                raise JobLost(found)
         return call.data
 
     def stop(self) -> None:
@@ -266,8 +265,21 @@ class Program:
         lane.owner.settle(future, lane, ending)
 
     def tell(self, reader: Any, place: object, secret: str) -> None:
-        """Answers a `download`."""
-        reader.set_result((place, secret))
+        """Answers a `download`. Another thread reads from a host, so that the caller's timeout holds for that too."""
+        if isinstance(place, Link):
+            self.transfers.submit(lambda: reader.set_result(self._read(place, secret)))
+        else:
+            reader.set_result(place)
+
+    def _read(self, source: Link, secret: str) -> memoryview | MemoryError | str:
+        """Returns a value of a host, or why there is none. If the host is the cause, it is given up."""
+        try:
+            return self._links.download(source.host, secret)
+        except MemoryError as error:
+            return error
+        except OSError as error:
+            self.post(partial(self.plan.lose, source))
+            return f"a value cannot be read from {source.host.name}: {error}"
 
     def add_pilots(self, lane: Lane, count: int) -> None:
         """Has the executor's job submit pilots."""
@@ -288,10 +300,8 @@ class Program:
         """Downloads a value for the plan, in the background."""
 
         def download() -> None:
-            data = None
-            with suppress(OSError, MemoryError):  # Its history stays then.
-                data = bytes(self._links.download(source.host, secret))
-            self.post(partial(self.plan.kept, call, data))
+            data = self._read(source, secret)
+            self.post(partial(self.plan.kept, call, bytes(data) if isinstance(data, memoryview) else None))
 
         self.transfers.submit(download)
 
@@ -300,17 +310,16 @@ class Program:
         self.transfers.submit(partial(self._carry, value, source, secret, target))
 
     def _carry(self, value: Value, source: Link | None, secret: str, target: Link) -> None:
-        failing = source or target
+        data = value.data if source is None else self._read(source, secret)
         try:
-            data = value.data if source is None else self._links.download(source.host, secret)
-            failing = target
-            self._links.upload(target.host, value.key, data or b"")
-        except MemoryError as error:
-            self.post(partial(self.plan.receive, target, wire.NotStored(value.key, str(error))))
+            if isinstance(data, bytes | bytearray | memoryview):
+                self._links.upload(target.host, value.key, data)
+                return
         except OSError as error:
-            log.info("depalma: a value cannot be moved by way of %s: %s", failing.host.name, error)
-            self.post(partial(self.plan.lose, failing))
-            self.post(partial(self.plan.receive, target, wire.NotStored(value.key)))
+            log.info("depalma: a value cannot be sent to %s: %s", target.host.name, error)
+            self.post(partial(self.plan.lose, target))
+        problem = str(data) if isinstance(data, MemoryError) else ""
+        self.post(partial(self.plan.receive, target, wire.NotStored(value.key, problem)))
 
 
 class Posted:
