@@ -15,6 +15,7 @@ from depalma.client.direct.records import Call, Lane, Link, Station
 
 #: Work that is sent ahead to each pilot, in seconds and in calls.
 AHEAD_S, _AHEAD_CALLS = 0.05, 128
+_SHARE = 16  #: Beyond a second call, a host gets one in so many of those that would be its part of the queue.
 _LINK_BYTES_PER_S = 100e6
 #: A call that lacks more sources than this does not follow them. Each of their starts would cost a look at all.
 _MOST_AWAITED = 8
@@ -51,7 +52,8 @@ def placements(lane: Lane) -> Iterator[tuple[Call, Station]]:
         most = depth(lane)
         yield from _rounds(lane, 1)
         if most > 1:
-            yield from _rounds(lane, most)
+            # Only a small share goes ahead. The next calls may yet become sources, or be longer than those so far.
+            yield from _rounds(lane, min(most, 2 + len(lane.ready) // (_SHARE * len(lane.stations) or 1)))
         lane.hungry = {each: None for each in lane.hungry if len(each.sent) < most * len(each.pilots)}
     if not lane.ready:
         lane.queues.clear()
