@@ -35,7 +35,7 @@ BEGIN, END = "<!-- benchmarks/table.py writes from here -->\n", "<!-- to here --
 #: The tables of the page. Each has commands, and of each command the work of the rows to choose or plan by.
 TABLES = {
     "Short tasks": {
-        "shell_peers.py --tasks 2000 --rounds 1": ("`depalmactl map --wait` of 2,000 × `true`",),
+        "shell_peers.py --tasks 2000 --rounds 3": ("`depalmactl map --wait` of 2,000 × `true`",),
         "python_peers.py --only no_ops --rounds 1": ("20,000 no-op functions by an executor's `map`",),
         "latency.py --rounds 5": (
             "one call at a time, `client.submit(f).result()`",
@@ -55,6 +55,13 @@ TABLES = {
             "sum 32 arrays of 16 MB in a tree on two hosts, durable",
         ),
     },
+    "Libraries": {
+        "python_peers.py --only grid_search shuffles large_shuffles --rounds 3": (
+            "scikit-learn's `GridSearchCV`: 30 fits on a matrix of 32 MB",
+            "Dask's data frames by an executor: three shuffles of 1,000 rows in 4 partitions",
+            "the same with 100,000 rows in 8 partitions",
+        ),
+    },
     "Slow links": {
         "real_links.py --only checkpoints spread": (
             "8 hosts at 10 MB/s: each commits a checkpoint of 20 MB",
@@ -63,6 +70,9 @@ TABLES = {
         ),
     },
     "Files and software": {
+        "file_tasks.py --tasks 300": (
+            "a task with a file of its own and an output: processor time of agent and leader",
+        ),
         "checkpoints.py": (
             "30,000 files of 1,000 bytes: save a checkpoint",
             "30,000 files of 1,000 bytes: a job that resumes from it and ends",
