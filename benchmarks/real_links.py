@@ -195,11 +195,14 @@ def on_depalma(hosts: list[str], names: list[str]) -> dict[str, Measured]:
             for host in hosts:
                 client.set_host(host, slots=slots_of(host))
             on: dict[str, Submit] = {host: client.executor(on_host=host).submit for host in hosts}
+            direct: dict[str, Submit] = {host: client.executor(on_host=host, durable=False).submit for host in hosts}
+            for submit in direct.values():
+                submit(noise, 8).result()  # Each executor has workers of its own.
             warm_up_and_throttle(network, on)
             works = {
                 "results": lambda: results(on, RESULT_BYTES),
                 "checkpoints": lambda: checkpoints(client, hosts),
-                "spread": lambda: spread(client.executor(on_host=FIRST_HOST, durable=False).submit, on),
+                "spread": lambda: spread(direct[FIRST_HOST], direct),
                 "tree": lambda: tree(client.executor(durable=False).submit),
                 "durable_tree": lambda: tree(client.executor().submit),
             }

@@ -233,6 +233,8 @@ class World:
                 for key in message.keys:
                     del connection.values[key]
             case wire.Fetch():
+                if self.reach_each_other:
+                    self._say(connection, wire.Arriving(message.key, "secret"))
                 self.after(self.random.expovariate(20), partial(self._fetch, connection, message))
             case wire.Recall():
                 keys = [connection.queue.remove(key).key for key in message.calls if key in connection.queue]

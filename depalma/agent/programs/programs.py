@@ -12,6 +12,7 @@ import os
 import pickle
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import aiohttp
@@ -137,7 +138,7 @@ class Programs(AttemptListener):
             if request.path == wire.CALLS_PATH and request.transport is not None:
                 await self._serve_calls(request.transport, program, admission)
             elif request.method == "PUT" and name.isdecimal() and request.content_length and admission.connection:
-                arriving = value_transfers.receive(request.content, request.content_length, self._values)
+                arriving = partial(value_transfers.receive, request.content, request.content_length, self._values)
                 await self._store(admission.connection, int(name), arriving)
             else:
                 return None
@@ -171,7 +172,7 @@ class Programs(AttemptListener):
         self, connection: ProgramConnection, message: wire.Take | wire.Dismiss | wire.Fetch | wire.Recall
     ) -> None:
         if isinstance(message, wire.Fetch):
-            arriving = value_transfers.fetch(self._http(), message, self._values)
+            arriving = partial(value_transfers.fetch, self._http(), message, self._values)
             fetch = self._spawn(self._store(connection, message.key, arriving))
             connection.fetches.add(fetch)
             fetch.add_done_callback(connection.fetches.discard)
@@ -192,10 +193,12 @@ class Programs(AttemptListener):
             pilot.is_leaving = True
             self._look_at(pilot, boottime())
 
-    async def _store(self, connection: ProgramConnection, key: int, arriving: Awaitable[Value]) -> None:
+    async def _store(
+        self, connection: ProgramConnection, key: int, arriving: Callable[[value_transfers.Began], Awaitable[Value]]
+    ) -> None:
         """Waits for a value, and tells the program how that has gone."""
         try:
-            value = await arriving
+            value = await arriving(lambda empty: connection.send(wire.Arriving(key, empty.secret)))
         except value_transfers.Interrupted:
             connection.send(wire.NotStored(key))
         except OSError as error:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 import aiohttp
@@ -16,6 +17,8 @@ from depalma.model.protocols import direct_calls as wire
 if TYPE_CHECKING:
     from aiohttp import web
 
+#: Hears of a value that is still empty.
+Began = Callable[[Value], None]
 _PIECE_BYTES = 256 * 1024
 _STANDSTILL_S = 20.0
 _TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=3.0, sock_read=_STANDSTILL_S)
@@ -26,23 +29,37 @@ class Interrupted(Exception):
 
 
 async def send(request: web.BaseRequest, value: Value) -> web.StreamResponse:
-    """Returns the response once a value has been written, or its reader is gone. Errors: OSError."""
+    """Returns the response once a value has been written, or its reader is gone. Errors: OSError.
+
+    A value that is still arriving is passed on as it comes, so that a chain of hosts takes little longer than one.
+    """
     from aiohttp import web
 
     response = web.StreamResponse()
     response.content_length = value.size_bytes
     with os.fdopen(value.open(), "rb", buffering=0) as file, contextlib.suppress(ConnectionError):
         await response.prepare(request)
-        for offset in range(0, value.size_bytes, _PIECE_BYTES):
-            await response.write(os.pread(file.fileno(), _PIECE_BYTES, offset))
-            await asyncio.sleep(0)  # A fast reader would otherwise have the event loop to itself.
+        offset = 0
+        while offset < value.size_bytes:
+            if piece := os.pread(file.fileno(), _PIECE_BYTES, offset):
+                offset += len(piece)
+                await response.write(piece)
+                await asyncio.sleep(0)  # A fast reader would otherwise have the event loop to itself.
+            elif value.arrival is not None:
+                value.arrival.clear()
+                await value.arrival.wait()
+            else:  # It has not arrived here whole.
+                response.force_close()
+                break
     return response
 
 
-async def receive(body: aiohttp.StreamReader, size_bytes: int, values: HostValues) -> Value:
+async def receive(body: aiohttp.StreamReader, size_bytes: int, values: HostValues, began: Began) -> Value:
     """Returns the value that a body brings. Errors: Interrupted; OSError if it cannot be stored here."""
     value, descriptor = values.new(size_bytes)
+    arrival = value.arrival = asyncio.Event()
     try:
+        began(value)
         with os.fdopen(descriptor, "wb") as file:
             while file.tell() < size_bytes:
                 piece = await _next_piece(body)
@@ -50,9 +67,13 @@ async def receive(body: aiohttp.StreamReader, size_bytes: int, values: HostValue
                     file.write(piece)
                 else:  # A disk may keep a writer waiting.
                     await asyncio.to_thread(file.write, piece)
+                arrival.set()
     except BaseException:
         values.free(value)
         raise
+    finally:
+        value.arrival = None
+        arrival.set()
     return value
 
 
@@ -64,7 +85,7 @@ async def _next_piece(body: aiohttp.StreamReader) -> bytes:
     raise Interrupted
 
 
-async def fetch(http: aiohttp.ClientSession, order: wire.Fetch, values: HostValues) -> Value:
+async def fetch(http: aiohttp.ClientSession, order: wire.Fetch, values: HostValues, began: Began) -> Value:
     """Returns a value of another host. Errors: as `receive`."""
     try:
         url = f"https://{order.url.removeprefix('https://')}{wire.VALUES_PATH}{order.secret}"
@@ -75,4 +96,4 @@ async def fetch(http: aiohttp.ClientSession, order: wire.Fetch, values: HostValu
     async with response:
         if response.status != 200 or response.content_length is None:
             raise Interrupted
-        return await receive(response.content, response.content_length, values)
+        return await receive(response.content, response.content_length, values, began)

@@ -22,12 +22,13 @@ from depalma.agent.workers.pilot import in_memory
 class Value:
     """A pickle or an attachment. `place` is its bytes, the descriptor of a file in memory, or the path of a file."""
 
-    __slots__ = ("place", "secret", "size_bytes")
+    __slots__ = ("arrival", "place", "secret", "size_bytes")
 
     def __init__(self, place: bytes | int | Path, size_bytes: int) -> None:
         self.place = place
         self.size_bytes = size_bytes
         self.secret = "" if isinstance(place, bytes) else secrets.token_hex(16)  #: by which others may read it
+        self.arrival: asyncio.Event | None = None  #: while it arrives: is set after each piece, and at the end
 
     def open(self) -> int:
         """Returns a new descriptor of its bytes. Errors: OSError."""

@@ -2,13 +2,8 @@
 
 from __future__ import annotations
 
-from collections import Counter
-
 from depalma.client.direct.records import Link, Outside, Value
 from depalma.model.protocols import direct_calls as wire
-
-#: A holder sends a value to only so many hosts at a time. Each of these then sends it on, so no link is a bottleneck.
-_SENDS_AT_ONCE = 2
 
 
 def is_small(value: Value) -> bool:
@@ -48,19 +43,25 @@ class Copies:
         """Notes that a host has a value."""
         link.values[value.key] = value
         value.copies[link] = secret
-        value.arriving.pop(link, None)
         value.asked_for.pop(link, None)
 
+    def end_transfer(self, value: Value, target: Link) -> Link | None:
+        """Returns the sender of a transfer that has ended. The target may have computed the value in the meantime."""
+        value.begun.pop(target, None)
+        return value.arriving.pop(target, None)
+
     def spread(self, value: Value) -> None:
-        """Begins transfers to the hosts that wait for a value, as far as its holders are free."""
+        """Begins transfers to the hosts that wait for a value.
+
+        Each holder sends to one host at a time, which passes the value on while it arrives. So no link is shared.
+        """
         if not value.asked_for:
             return
-        busy = Counter(value.arriving.values())
-        holders = [*value.copies, *([None] if value.data is not None else [])]
-        for source in holders * _SENDS_AT_ONCE:
-            if value.asked_for and busy[source] < _SENDS_AT_ONCE:
-                busy[source] += 1
-                target = next(iter(value.asked_for))
+        busy = set(value.arriving.values())
+        for source in [*(value.copies | value.begun), *([None] if value.data is not None else [])]:
+            # This program carries only whole values.
+            targets = (one for one in value.asked_for if not (source in value.begun and source in one.unreachable))
+            if source not in busy and (target := next(targets, None)):
                 del value.asked_for[target]
                 self._transfer(value, source, target)
 
@@ -68,17 +69,21 @@ class Copies:
         if source in target.unreachable and value.data is not None:
             source = None
         value.arriving[target] = source
-        secret = "" if source is None else value.copies[source]
+        secret = "" if source is None else value.copies.get(source) or value.begun[source]
         if source is None or source in target.unreachable:
             self._outside.carry(value, source, secret, target)
         else:
             self.send(target, wire.Fetch(value.key, source.host.url, source.host.certificate, secret))
 
     def not_fetched(self, value: Value, target: Link) -> None:
-        """Tries again after a transfer has failed. Between these two hosts, values go through the program from now."""
-        if (source := value.arriving.pop(target, None)) is not None:
+        """Tries again after a transfer has failed, and through this program if the sender still has the value."""
+        source = self.end_transfer(value, target)
+        if source is not None and (source in value.copies or source in value.begun):
             target.unreachable.add(source)
-        if value.exists and value.users:
+        if target in value.copies:
+            self.spread(value)
+            self.tidy(value)
+        elif value.exists and value.users:
             self.bring(value, target)
         else:
             self.forget(value, target)
@@ -86,7 +91,7 @@ class Copies:
     def forget(self, value: Value, link: Link) -> None:
         """Notes that a host neither has a value nor will get it."""
         link.values.pop(value.key, None)
-        for places in (value.copies, value.arriving, value.asked_for):
+        for places in (value.copies, value.arriving, value.begun, value.asked_for):
             places.pop(link, None)
         self.spread(value)
         self.tidy(value)

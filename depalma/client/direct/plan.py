@@ -282,7 +282,11 @@ class Plan:
             case wire.PilotGone() if (pilot := self.pilots.get(message.pilot)) in link.pilots:
                 assert pilot is not None
                 self._gone(pilot, None if message.call is None else self._answered(link, message.call))
+            case wire.Arriving() if (value := link.values.get(message.key)) and link in value.arriving:
+                value.begun[link] = message.secret
+                self._copies.spread(value)
             case wire.Stored() if value := link.values.get(message.key):
+                self._copies.end_transfer(value, link)
                 self._copies.add(value, link, message.secret)
                 self._exists(value)
                 self._copies.spread(value)
@@ -328,7 +332,7 @@ class Plan:
             self._outside.keep(call, holder, call.copies[holder])
 
     def _not_stored(self, value: Value, link: Link, problem: str) -> None:
-        if not problem:
+        if not problem or link in value.copies:
             self._copies.not_fetched(value, link)
             return
         self._copies.forget(value, link)

@@ -30,6 +30,7 @@ class Value:
     users: dict[Call, None] = field(default_factory=dict)  #: the unfinished calls that need it
     asked_for: dict[Link, None] = field(default_factory=dict)  #: hosts that wait for a free sender
     arriving: dict[Link, Link | None] = field(default_factory=dict)  #: with the sender; None = the program
+    begun: dict[Link, str] = field(default_factory=dict)  #: of these, those that can pass it on, with their secrets
     is_being_kept: bool = False  #: The program downloads it, in order to forget how it was made.
     #: The memory that the program spends on being able to compute it again, unless a later value has taken that over.
     history_bytes: int = 0

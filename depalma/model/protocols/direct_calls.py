@@ -125,6 +125,13 @@ class Returned(_Message, frozen=True):
     calls: Sequence[int]
 
 
+class Arriving(_Message, frozen=True):
+    """A value has begun to arrive. Others can already read it here by this secret, as far as it has come."""
+
+    key: int
+    secret: str
+
+
 class Stored(_Message, frozen=True):
     """A value has arrived, and others can read it here by this secret."""
 
@@ -140,7 +147,7 @@ class NotStored(_Message, frozen=True):
 
 
 ToHost = Take | Dismiss | Run | Recall | Store | Fetch | Free
-FromHost = PilotReady | PilotGone | Ended | Returned | Stored | NotStored
+FromHost = PilotReady | PilotGone | Ended | Returned | Arriving | Stored | NotStored
 
 _encoder = msgspec.msgpack.Encoder()
 to_host: msgspec.msgpack.Decoder[list[ToHost]] = msgspec.msgpack.Decoder(list[ToHost])
