@@ -83,6 +83,7 @@ class Head(Struct, frozen=True, array_like=True, gc=False):
     pruned: int = 0
     graph: GraphStep | None = None
     calls: CallCounts | None = None
+    cancelled_for: int | None = None
 
 
 class Record(Struct, frozen=True, array_like=True, gc=False):
@@ -160,7 +161,7 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
         job.exit_code, job_reason(job, ALL_QUOTES)[:ERROR_CHARACTERS], command_of(spec)[:ERROR_CHARACTERS],
         first.cpus, first.memory_bytes, fixed_gpus(first), hosts, tuple(others), job.submitted_by,
         job.paused_s, job_cause(job), job.removed, job.cancelled, spec.readers, job.counts().pruned, spec.graph,
-        job.calls,
+        job.calls, job.cancelled_for,
     )  # fmt: skip
     stored = job_record(job, None, histories, [])
     stored.spec = replace(spec, script=bool(spec.script), **_NOT_ARCHIVED)
@@ -324,6 +325,7 @@ def view(record: Record) -> JobView:
         readers=head.readers,
         graph=head.graph,
         calls=head.calls,
+        cancelled_for=head.cancelled_for,
     )
 
 

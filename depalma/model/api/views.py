@@ -147,7 +147,7 @@ class JobView(Struct, frozen=True, kw_only=True):
     readers: tuple[str, ...] = ()  #: the users, or `all`, whom its user lets read it
     awaits_tasks: bool = False  #: it is to have a task for each of some files, and one task stands for them all so far
     graph: GraphStep | None = None
-    cancelled_for: int | None = None  #: the job whose end has cancelled it; not kept in lists of the archive
+    cancelled_for: int | None = None  #: the job whose end has cancelled it
     #: Only with `durable=False`, where each of the `tasks` holds a worker for the calls that its program sends. Until
     #: the program says how the calls have ended, it counts the tries of the ended tasks, which last about ten seconds.
     calls: CallCounts | None = None
