@@ -36,6 +36,7 @@ from depalma.master.api.context import Api, now
 from depalma.master.api.forwarding import FORWARDED, Forwarder
 from depalma.master.api.job_totals import JobTotals
 from depalma.master.api.open_requests import OpenRequests
+from depalma.master.api.previews import DryRunAnswered
 from depalma.master.api.problems import Problem, shown
 from depalma.master.api.request_parsing import check_query, query_choice, query_flag, too_large
 from depalma.master.api.route import ROUTES_BY_HANDLER, Mode, Route
@@ -270,6 +271,8 @@ def _guard(api: Api) -> Middleware:
                 response = await handler(request)  # aiohttp's own, which raises: there is no such path or method
             else:
                 response = await _serve(api, route, request, handler)
+        except DryRunAnswered as answered:
+            response = answered.response
         except asyncio.CancelledError:
             # `Access` cancels a handler whose token has ended, and leaves the reason in `ended_by`. Any other
             # cancellation is passed on.

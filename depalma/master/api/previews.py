@@ -1,13 +1,13 @@
 """Dry runs of writes: a master says what an action will do, and then does what it has shown or nothing.
 
-A route that has a preview takes `query=PREVIEW_QUERY`, and its handler asks `previewed` before it changes anything:
+Every route that changes something takes `query=PREVIEW_QUERY` (tests/unit/api/test_dry_runs.py has the exceptions).
+Its handler makes its log command by `execute_as_shown`, or calls `ask_first` before it changes anything:
 
-    async def preview() -> Preview:
-        api.permitted(command)  # A dry run refuses what the write would refuse.
+    def preview() -> Preview:
+        refuse_if(removal_problem(api.state, command))  # A dry run refuses what the write would refuse.
         return Preview(will=["..."], loses=["..."], will_not=["..."], digest=digest_of(what_matters))
 
-    if (answer := await previewed(api, request, preview, "cancel")) is not None:
-        return answer
+    applied = await execute_as_shown(api, request, command, preview, "remove")
 
 With `?dry_run=1` the answer is the `Preview`. With `?shown=DIGEST` the write is refused (409, `preview_changed`) if
 its preview has another digest by now. Without either, `preview` is not called.
@@ -37,12 +37,16 @@ from depalma.master.api.access import own_jobs_test
 from depalma.master.api.context import Api
 from depalma.master.api.problems import Problem
 from depalma.master.api.request_parsing import idempotency_key, query_flag
+from depalma.master.state.commands import AnyLogCommand, Applied, LogCommandRejected
 from depalma.master.state.steps import listed
 from depalma.model.api.previews import Preview
 
 PREVIEW_QUERY = frozenset({"dry_run", "shown"})
 #: A digest travels in a request's first line, of which servers and proxies take 8 KB.
 _MOST_CHARACTERS = 4000
+
+#: The kind under which the state remembers a request (`state.dedup`), or a function that tells whether it was done.
+type Repeats = str | Callable[[], bool]
 
 
 def digest_of(*matters: object) -> str:
@@ -75,25 +79,49 @@ def _holds(shown: str, present: str) -> bool:
         return False  # No master has made it.
 
 
-async def previewed(
-    api: Api, request: web.Request, preview: Callable[[], Awaitable[Preview]], repeats: str | Callable[[], bool]
-) -> web.Response | None:
-    """Returns the answer to a dry run, or None if the write is to be done now.
+class DryRunAnswered(Exception):
+    """Ends the handler of a dry run before it changes anything. The middleware sends the response."""
+
+    def __init__(self, response: web.Response) -> None:
+        self.response = response
+
+
+def refuse_if(problem: LogCommandRejected | None) -> None:
+    """Raises what a check of the state has found, as the write would. Errors: Problem."""
+    if problem is not None:
+        raise Problem(problem.code, problem.message)
+
+
+async def execute_as_shown(
+    api: Api, request: web.Request, command: AnyLogCommand, preview: Callable[[], Preview], repeats: Repeats
+) -> Applied:
+    """Commits a log command after `ask_first`. Its dry run also checks the caller's permission for it."""
+
+    async def permitted_preview() -> Preview:
+        api.permitted(command)
+        return preview()
+
+    await ask_first(api, request, permitted_preview, repeats)
+    return await api.execute(command)
+
+
+async def ask_first(
+    api: Api, request: web.Request, preview: Callable[[], Awaitable[Preview]], repeats: Repeats
+) -> None:
+    """Returns only if the write is to be done now.
 
     A repeated write has itself changed what was shown, so it passes, and gets its first answer from the state.
-    `repeats` is the kind under which the state remembers the request (`state.dedup`), or a function that tells whether
-    it was done before.
 
-    Errors: Problem preview_changed, and those of `preview`.
+    Errors: DryRunAnswered, Problem preview_changed, and those of `preview`.
     """
     is_dry, shown = query_flag(request, "dry_run"), request.query.get("shown")
     if not is_dry and shown is None:
-        return None
+        return
     await api.services.barrier()
     await api.state_at_rest()
     if is_dry:
         answer = await preview()
-        return api.reply(request, replace(answer, affects_others=await _affects_others(api, answer)))
+        raise DryRunAnswered(api.reply(request, replace(answer, affects_others=await _affects_others(api, answer))))
     try:
         if not _holds(shown or "", (await preview()).digest):
             raise Problem("preview_changed", "what this would do has changed since it was shown, so nothing was done")
@@ -101,7 +129,6 @@ async def previewed(
         # Asked last, since the first attempt may be applied while the preview is made.
         if not (repeats() if callable(repeats) else api.state.dedup.peek(repeats, idempotency_key(request))):
             raise
-    return None
 
 
 async def _affects_others(api: Api, preview: Preview) -> bool:

@@ -13,7 +13,7 @@ from depalma.errors import Rejected
 from depalma.master.api.context import Api, now
 from depalma.master.api.job_actions import DONE, NOT_YOURS, sort_out
 from depalma.master.api.job_previews import preview_of, refusals
-from depalma.master.api.previews import PREVIEW_QUERY, previewed
+from depalma.master.api.previews import PREVIEW_QUERY, ask_first
 from depalma.master.api.problems import Problem, bad_field
 from depalma.master.api.request_parsing import BodyDecoder, idempotency_key, plain_key, states_of
 from depalma.master.api.route import Mode, Permission, Route
@@ -72,8 +72,7 @@ async def bulk(api: Api, request: web.Request) -> web.StreamResponse:
     async def preview() -> Preview:
         return await preview_of(api, wanted.action, going, obstacles)
 
-    if (answer := await previewed(api, request, preview, lambda: any(map(is_done, request_ids)))) is not None:
-        return answer
+    await ask_first(api, request, preview, lambda: any(map(is_done, request_ids)))
     parts: dict[int, list[Job]] = {}
     for job in going:
         parts.setdefault(job.id // IDS_AT_ONCE, []).append(job)

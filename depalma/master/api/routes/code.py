@@ -10,7 +10,7 @@ from aiohttp import web
 
 from depalma.common.joining import is_signed
 from depalma.master.api.context import Api, now
-from depalma.master.api.previews import PREVIEW_QUERY, digest_of, previewed
+from depalma.master.api.previews import PREVIEW_QUERY, ask_first, digest_of
 from depalma.master.api.problems import Problem, accepted, bad_field
 from depalma.master.api.request_parsing import BodyDecoder, idempotency_key, integer, query_choice, query_wait_s
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
@@ -119,8 +119,7 @@ async def rollback(api: Api, request: web.Request) -> web.StreamResponse:
         accepted(entry_to_restore(api.state, wanted.index))
         return _preview_of_rollback(api.state, wanted.index)
 
-    if (answer := await previewed(api, request, preview, "add_code")) is not None:
-        return answer
+    await ask_first(api, request, preview, "add_code")
     return await _append(api, request, command)
 
 

@@ -13,7 +13,7 @@ from depalma.master.api.data_versions import is_version, readable_versions, stor
 from depalma.master.api.job_data import check_reader, find_data_set
 from depalma.master.api.long_responses import within_one_poll
 from depalma.master.api.permissions import check_job, refusal
-from depalma.master.api.previews import PREVIEW_QUERY, digest_of, previewed
+from depalma.master.api.previews import PREVIEW_QUERY, ask_first, digest_of
 from depalma.master.api.problems import Problem
 from depalma.master.api.request_parsing import BodyDecoder, idempotency_key, query_choice, query_flag
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
@@ -201,8 +201,7 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     async def preview() -> Preview:
         return _preview_of_removal(api, find_data_set(api.state, name))
 
-    if (answer := await previewed(api, request, preview, "data.remove")) is not None:
-        return answer
+    await ask_first(api, request, preview, "data.remove")
     removed = api.state.data_sets.get(name)
     applied = await _execute_and_free(api, RemoveDataSet(idempotency_key(request), name, user, now()))
     jobs = api.services.blobs.referenced.jobs(removed.tree.digest) if removed else []

@@ -14,7 +14,7 @@ from depalma.common.event_loop import in_slices
 from depalma.master.api import host_previews
 from depalma.master.api.context import Api, now
 from depalma.master.api.permissions import check_job, manages_host
-from depalma.master.api.previews import PREVIEW_QUERY, previewed
+from depalma.master.api.previews import PREVIEW_QUERY, ask_first
 from depalma.master.api.problems import Problem, accepted, bad_field, shown
 from depalma.master.api.request_parsing import (
     BodyDecoder,
@@ -325,8 +325,7 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     async with api.removing_host:
         if not force:
             await _check_removal(api, name)
-        if (answer := await previewed(api, request, preview, "remove_host")) is not None:
-            return answer
+        await ask_first(api, request, preview, "remove_host")
         kinds = " and ".join(_data_at_risk(api, name))
         advice = "before you wipe it, add it again, start its agent, and see depalmactl doctor"
         warning = kinds and f"host {name} may have {kinds}; {advice}"
@@ -402,8 +401,7 @@ async def drain(api: Api, request: web.Request) -> web.StreamResponse:
     async def preview() -> Preview:
         return host_previews.of_drain(api.state, accepted(host_to_drain(api.state, command)), wanted.deadline_s)
 
-    if (answer := await previewed(api, request, preview, "drain_host")) is not None:
-        return answer
+    await ask_first(api, request, preview, "drain_host")
     applied = await api.execute(command)
     if awaits_copies:
         # The copying begins now, and the host's latest blobs are missed if it is lost before the next round of upkeep.
@@ -432,8 +430,7 @@ async def declare_lost(api: Api, request: web.Request) -> web.StreamResponse:
         is_off()
         return host_previews.of_loss(api.state, host)
 
-    if (answer := await previewed(api, request, preview, is_off)) is not None:
-        return answer
+    await ask_first(api, request, preview, is_off)
     if is_off():
         return api.reply(request, Empty())
     api.services.sessions.give_up(host.name, host.incarnation)

@@ -13,7 +13,7 @@ from depalma.master.api.context import Api, now
 from depalma.master.api.job_actions import DONE, sort_out
 from depalma.master.api.job_previews import preview_of, refusals
 from depalma.master.api.permissions import refusal
-from depalma.master.api.previews import PREVIEW_QUERY, previewed
+from depalma.master.api.previews import PREVIEW_QUERY, ask_first
 from depalma.master.api.problems import Problem, bad_field, shown
 from depalma.master.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.master.api.route import Mode, Permission, Route
@@ -246,8 +246,7 @@ async def _done(
     api: Api, request: web.Request, action: str, command: _Command, instead: Sequence[int] = ()
 ) -> web.StreamResponse:
     """Commits a log command on jobs. Replies with those that changed, why others did not, and any warnings."""
-    if (answer := await previewed(api, request, lambda: _preview(api, action, command), action)) is not None:
-        return answer
+    await ask_first(api, request, lambda: _preview(api, action, command), action)
     applied = await api.execute(command)
     done = await _outcome(api, action, command, applied)
     if action == "cancel":

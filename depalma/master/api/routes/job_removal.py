@@ -9,7 +9,7 @@ from depalma.common.event_loop import in_slices
 from depalma.master.api.context import Api, now
 from depalma.master.api.job_previews import groups_of, ids_named, refusals, subject
 from depalma.master.api.permissions import refusal
-from depalma.master.api.previews import PREVIEW_QUERY, digest_of, previewed
+from depalma.master.api.previews import PREVIEW_QUERY, ask_first, digest_of
 from depalma.master.api.problems import Problem, bad_field
 from depalma.master.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.master.api.route import Mode, Permission, Route
@@ -53,8 +53,7 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
         spared = _not_removed(api, sorted(set(unless_kept).difference(removed)))
         return JobsRemoved(removed, freed_bytes, shared_bytes, tuple(sorted(kept.intersection(removed))), spared)
 
-    if (answer := await previewed(api, request, lambda: _preview(api, wanted, outcome()), "remove")) is not None:
-        return answer
+    await ask_first(api, request, lambda: _preview(api, wanted, outcome()), "remove")
     if jobs and not wanted.dry_run:
         # The state decides again what is spared, since a job may become kept in the meantime.
         applied = await api.execute(RemoveJobs(idempotency_key(request), jobs, now(), wanted.by, unless_kept))

@@ -30,7 +30,7 @@ from depalma.master.api.edited_scripts import editable_text, with_edited_script
 from depalma.master.api.job_previews import ids_named
 from depalma.master.api.newer_inputs import checkpoint_option, warning_of_newer_inputs
 from depalma.master.api.permissions import may_copy, refusal
-from depalma.master.api.previews import PREVIEW_QUERY, digest_of, previewed
+from depalma.master.api.previews import PREVIEW_QUERY, ask_first, digest_of
 from depalma.master.api.problems import Problem
 from depalma.master.api.request_parsing import BodyDecoder
 from depalma.master.api.route import Mode, Permission, Route
@@ -106,8 +106,7 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     `env` is merged with the job's. `after`, `hold` and `start_at` are not copied.
     """
     copy = await _copy(api, request)
-    if (answer := await previewed(api, request, partial(_preview, api, request, copy), "submit")) is not None:
-        return answer
+    await ask_first(api, request, partial(_preview, api, request, copy), "submit")
     return await submit_spec(api, request, copy.spec, copy.note, copy.warning, is_copy=True)
 
 

@@ -15,7 +15,7 @@ from depalma.consensus import ConsensusError
 from depalma.master.api.context import Api, now
 from depalma.master.api.master_status import master_statuses
 from depalma.master.api.permissions import refusal
-from depalma.master.api.previews import PREVIEW_QUERY, digest_of, previewed
+from depalma.master.api.previews import PREVIEW_QUERY, ask_first, digest_of
 from depalma.master.api.problems import Problem, accepted, bad_field
 from depalma.master.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
@@ -153,8 +153,7 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     async def preview() -> Preview:
         return _preview_of_removal(api, known_user(api, name))
 
-    if (answer := await previewed(api, request, preview, "user.remove")) is not None:
-        return answer
+    await ask_first(api, request, preview, "user.remove")
     schedules = schedules_of(api.state, name)
     applied = await api.execute(RemoveUser(idempotency_key(request), name, now()))
     return api.reply(request, UserRemoval(tuple(_live_jobs(api, name)), schedules), version=applied.version)

@@ -1,0 +1,1 @@
+"""Examples of the writes on hosts, masters, users and the scheduling policy."""

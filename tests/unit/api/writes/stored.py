@@ -1,0 +1,1 @@
+"""Examples of the writes on code, data sets and webhooks."""
