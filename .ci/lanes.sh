@@ -1,6 +1,6 @@
 # Sourced by .ci/run: runs its parts side by side, times them, and notices the first that fails.
 # A part is a shell function, or FUNCTION:ARGUMENT, and a lane runs parts one after the other. Logs go to the directory
-# `records`.
+# `records`. If the directory `passed` is named, each part of a lane that passes leaves its log there, and is not run again.
 # shellcheck shell=bash
 
 declare -A lanes=() # the parts of each lane that runs, by its process id
@@ -18,11 +18,18 @@ run_part() {
   [ -n "${keep_going:-}" ] || return "$status"
 }
 
+run_part_once() {
+  [ -n "${passed:-}" ] || { run_part "$1"; return; }
+  [ ! -e "$passed/$1.log" ] || { printf '\n== %s has passed before\n' "$1"; return; }
+  run_part "$1"
+  grep -qsxF "$1" "$records/failed" || cp "$records/$1.log" "$passed"
+}
+
 # begin_lane PART...: in a process group of its own, by which `stop_lanes` reaches all its processes.
 begin_lane() {
   local part
   set -m
-  { for part in "$@"; do run_part "$part"; done; } &
+  { for part in "$@"; do run_part_once "$part"; done; } &
   lanes[$!]=$*
   set +m
 }

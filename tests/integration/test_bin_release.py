@@ -40,7 +40,7 @@ def test_only_a_clean_commit_that_builds_is_tagged_and_its_files_are_complete(tm
 
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     # The real checks would run this test again. These pass once the commit has the file `mended`.
-    commit_all(write(tmp_path, {".ci/run": '#!/bin/sh\n[ "$*" = --release ] && [ -e "${0%/*}/../mended" ]\n'}))
+    commit_all(write(tmp_path, {".ci/run": '#!/bin/sh\n[ "$1" = --release ] && [ -e "${0%/*}/../mended" ]\n'}))
     assert "the checks have failed" in release()
     assert git(tmp_path, "tag") == ""
     assert not (tmp_path / "dist").exists()

@@ -58,6 +58,20 @@ def test_a_run_that_keeps_going_fails_in_the_end(tmp_path):
     assert "\nbad  " in done.stdout
 
 
+def test_only_a_part_that_has_passed_is_left_out_the_next_time(tmp_path):
+    def run_anew(name, script):
+        (tmp_path / name).mkdir()
+        return run(tmp_path / name, f"keep_going=1 passed={tmp_path}; {script}; join_lanes; require_no_failure")
+
+    cut_off = 'cut() { touch "$records/begun"; endless; }; begin_lane good bad cut'
+    run_anew("first", f'{cut_off}; until [ -e "$records/begun" ]; do sleep 0.01; done; exit')
+    done = run_anew("second", "bad() { echo mended; }; cut() { echo whole; }; begin_lane good bad cut")
+
+    assert done.returncode == 0
+    assert "good has passed before" in done.stdout
+    assert [done.stdout.count(text) for text in ("all is well", "mended", "whole")] == [0, 1, 1]
+
+
 def test_a_lane_that_is_killed_fails(tmp_path):
     assert run(tmp_path, "begin_lane endless; kill -KILL -- -$!; join_lanes").returncode == 1
 
