@@ -11,6 +11,7 @@ _NUMBER = r"(?:[0-9]+(?:\.[0-9]+)?|\.[0-9]+)"
 _UNITS_S = {
     word: seconds
     for seconds, words in (
+        (31_536_000.0, "y year years"),
         (604_800.0, "w week weeks"),
         (86_400.0, "d day days"),
         (3600.0, "h hr hrs hour hours"),
@@ -20,8 +21,8 @@ _UNITS_S = {
     )
     for word in words.split()
 }
-#: What users may mean by a number without a unit after weeks, days or hours.
-_NEXT_UNIT = {604_800.0: "d", 86_400.0: "h", 3600.0: "m"}
+#: What users may mean by a number without a unit after years, weeks, days or hours.
+_NEXT_UNIT = {31_536_000.0: "d", 604_800.0: "d", 86_400.0: "h", 3600.0: "m"}
 
 
 class Ambiguous(ValueError):

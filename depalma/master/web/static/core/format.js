@@ -77,6 +77,13 @@ export function exactDuration(seconds) {
   return `${seconds / length}${unit}`;
 }
 
+/** Returns a typed time for the master to read. It refuses a bare number but 0, which the master takes for seconds. */
+export function withUnit(text) {
+  if (!/^[\d.]+$/.test(text) || !Number(text)) return text;
+  const typed = text.slice(0, 20);
+  throw new Error(`Add a unit: ${typed}s, ${typed}m, ${typed}h or ${typed}d.`);
+}
+
 /** Returns a text that the master reads as exactly these bytes. */
 export function exactSize(bytes) {
   const power = [4, 3, 2, 1, 0].find((each) => bytes % 1024 ** each === 0);

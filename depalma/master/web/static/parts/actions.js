@@ -11,10 +11,10 @@
 //
 // `lead` is a component above the fields. `short` fields stand side by side, and `rare` ones are folded away. A field's
 // `key` is what the API calls it, if that is not its name: refusals then use its label. `leadFields` lists the
-// {key, label} of the fields in `lead`.
+// {key, label} of the fields in `lead`. A field with `time` takes a duration, and refuses one without a unit.
 
 import { call, keepKeys } from "../core/api.js";
-import { parseList } from "../core/format.js";
+import { parseList, withUnit } from "../core/format.js";
 import { html, useId, useLayoutEffect, useMemo, useRef, useState } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { withQuery } from "../core/router.js";
@@ -133,7 +133,18 @@ function Secret({ result, close }) {
   `;
 }
 
+function checkTimes({ fields = [] }, values) {
+  for (const { name, label } of fields.filter(({ time }) => time)) {
+    try {
+      withUnit(values[name]);
+    } catch (error) {
+      throw new Error(`${label}: ${error.message}`);
+    }
+  }
+}
+
 async function send(action, values, mark) {
+  checkTimes(action, values);
   const { method = "POST", path, query, body } = await action.request(values);
   return call(method, withQuery(path, { ...query, ...mark }), body);
 }
@@ -247,7 +258,7 @@ function Form({ form, close, leave }) {
     event.preventDefault();
     event.currentTarget.requestSubmit();
   };
-  const field = ({ rare, key, ...one }) => html`
+  const field = ({ rare, key, time, ...one }) => html`
     <${Field} ...${one} value=${typed[one.name]} onValue=${(text) => change({ [one.name]: text })} />
   `;
   const [common, folded] = [fields.filter(({ rare }) => !rare), fields.filter(({ rare }) => rare)];

@@ -1,6 +1,6 @@
 // What a job asks for, as the fields of a form, as the JSON of the API, and as options of `depalmactl`.
 
-import { exactDuration, exactSize, parseList, parseNumber } from "../core/format.js";
+import { exactDuration, exactSize, parseList, parseNumber, withUnit } from "../core/format.js";
 import { flags } from "../core/text.js";
 import TABLE from "../option-table.js"; // The master makes this module from its table of options.
 
@@ -12,7 +12,7 @@ const KINDS = {
   number: amount,
   // The master reads these texts, as `depalmactl` does.
   size: { parse: String, show: exactSize },
-  duration: { parse: String, show: exactDuration },
+  duration: { parse: withUnit, show: exactDuration },
 };
 
 /** By the name of the option. `key` is its field in the API, and `unset` what an empty text means. */
