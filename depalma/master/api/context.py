@@ -177,25 +177,30 @@ class Api:
         """Returns the lock of a request id, on which a retried request waits until its earlier attempt has ended."""
         return self._request_locks.setdefault(request_id, asyncio.Lock())
 
-    async def execute(self, command: AnyLogCommand) -> Applied:
+    async def execute(self, command: AnyLogCommand, action: str = "", target: str = "") -> Applied:
         """Commits a log command in the caller's name, after checking quotas and permissions.
 
-        The log command carries its origin, from which the state makes the entry of the audit log.
+        The log command carries its origin, from which the state makes the entry of the audit log. `action` and `target`
+        replace those that it would take from the log command.
 
         Errors: Problem of status 401 or 403, Rejected, NotLeader, OutcomeUnknown.
         """
         command = await self._admitted(command)
         lock = self._locks.get(type(command))
         if lock is None:
-            return await self._propose(command)
+            return await self._propose(command, action, target)
         async with lock:
-            if isinstance(command, AddCode) and self.caller.role != "admin":
-                await self._code_names.check(command, self.caller, self.state)
-            return await self._propose(command)
+            await self._check_code_names(command)
+            return await self._propose(command, action, target)
+
+    async def _check_code_names(self, command: AnyLogCommand) -> None:
+        if isinstance(command, AddCode) and self.caller.role != "admin":
+            await self._code_names.check(command, self.caller, self.state)
 
     async def tried(self, command: AnyLogCommand) -> AnyLogCommand:
         """Returns a log command as `execute` would propose it, after the same checks of quotas and permissions."""
         command = await self._admitted(command)
+        await self._check_code_names(command)
         await self.state_at_rest()
         return self.permitted(command)
 
@@ -205,12 +210,12 @@ class Api:
         await admit_work(self, command)
         return await with_option_places(self.services.blobs, await with_data_versions(self, command))
 
-    async def _propose(self, command: AnyLogCommand) -> Applied:
+    async def _propose(self, command: AnyLogCommand, action: str, target: str) -> Applied:
         """Checks the caller's permission for a log command, and commits it together with its origin."""
         # A dry run that is paused has its job in the state, under an id that a real job will get later. The permission
         # check must not take that id for a job of the caller.
         await self.state_at_rest()
-        applied = await self.services.execute(self.permitted(command), self.origin(command))
+        applied = await self.services.execute(self.permitted(command), self.origin(command, action, target))
         self.services.blobs.admission.note_committed()
         return applied
 
