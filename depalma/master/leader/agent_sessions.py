@@ -347,15 +347,18 @@ class AgentSessions:
         An empty `hosts` means all. The entries that a host has not acknowledged are sent again. Returns the hosts that
         were told to retry.
         """
-        asked = []
+        asked = self.behind_in_code(hosts)
+        for name in asked:
+            session = self.by_host[name]
+            session.code_sent = self._context.state.hosts[name].code_index
+            self.send_code(session, again=True)
+        return asked
+
+    def behind_in_code(self, hosts: set[str]) -> list[str]:
+        """Returns those of these hosts, or of all if it is empty, that are connected and lack some of the code log."""
         state = self._context.state
-        for name, session in self.by_host.items():
-            host = state.hosts.get(name)
-            if (not hosts or name in hosts) and host is not None and host.code_index < state.code_index:
-                session.code_sent = host.code_index
-                self.send_code(session, again=True)
-                asked.append(name)
-        return sorted(asked)
+        connected = (state.hosts.get(name) for name in self.by_host if not hosts or name in hosts)
+        return sorted(host.name for host in connected if host is not None and host.code_index < state.code_index)
 
     # ------------------------------------------------------------ frames
 

@@ -180,12 +180,16 @@ class Webhooks:
 
     def undelivered(self, name: str) -> int:
         """Returns how many ids are kept and wait to be delivered."""
-        webhook, outbox = self.by_name[name], self.outboxes[name]
-        if not outbox.entries or webhook.delivered < outbox.entries[0].first:
+        return self.kept_after(name, self.by_name[name].delivered)
+
+    def kept_after(self, name: str, last_id: int) -> int:
+        """Returns how many ids above `last_id` a webhook has kept."""
+        outbox = self.outboxes[name]
+        if not outbox.entries or last_id < outbox.entries[0].first:
             return outbox.count
         # Between two kept ids there is a gap only if the cluster was restored; then the newer ones are few.
-        span = webhook.last - webhook.delivered
-        return span if span <= outbox.count else len(outbox.after(webhook.delivered, outbox.count))
+        span = self.by_name[name].last - last_id
+        return span if span <= outbox.count else len(outbox.after(last_id, outbox.count))
 
     def all_entries(self) -> Iterator[tuple[str, Outgoing]]:
         """Yields every entry that is kept, with the name of its target."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -11,6 +12,7 @@ from depalma.client.routes import webhooks as webhook_routes
 from depalma.ctl import failures
 from depalma.ctl.command import SubGroup
 from depalma.ctl.option_values import DURATION, Whole
+from depalma.ctl.questions import YES, confirmed_if_lossy
 from depalma.ctl.render.output import Column, show_rows, show_value
 from depalma.ctl.render.text_format import ago, clean, count, listed, moment
 from depalma.ctl.session import CliSession
@@ -163,8 +165,9 @@ def webhook_add(session: CliSession, /, name: str, url: str, **given: Any) -> No
 @click.option("--no-users", is_flag=True, help="Remove the filter by user.")
 @click.option("--new-secret", is_flag=True, help="Replace the secret, and print the new one.")
 @_NAME
+@YES
 @click.pass_context
-def webhook_set(ctx: click.Context, /, name: str, new_secret: bool, **given: Any) -> None:
+def webhook_set(ctx: click.Context, /, name: str, new_secret: bool, yes: bool, **given: Any) -> None:
     """Change the settings of a webhook.
 
     Only the settings that you give are changed. New filters apply to new events. Events that still wait go to the new
@@ -182,7 +185,8 @@ def webhook_set(ctx: click.Context, /, name: str, new_secret: bool, **given: Any
     if not body and not new_secret:
         raise click.UsageError("nothing to change: give one of the options", ctx)
     message = f"set {listed([*body, *(['secret'] if new_secret else [])])}"
-    _show_saved(session, session.run(webhook_routes.change(name, body, new_secret=new_secret)), message)
+    change = partial(webhook_routes.change, name, body, new_secret=new_secret)
+    _show_saved(session, confirmed_if_lossy(session, change, f"Change {name}?", yes=yes), message)
 
 
 @webhook.command("ls", examples=("depalmactl webhook ls", "depalmactl webhook ls -o wide"))
@@ -212,10 +216,11 @@ def webhook_show(session: CliSession, name: str) -> None:
 
 @webhook.command("remove", examples=("depalmactl webhook remove ci",))
 @_NAME
+@YES
 @click.pass_obj
-def webhook_remove(session: CliSession, name: str) -> None:
-    """Remove a webhook and its undelivered events."""
-    session.run(webhook_routes.remove(name))
+def webhook_remove(session: CliSession, name: str, yes: bool) -> None:
+    """Remove a webhook and its undelivered events. At a terminal, it asks first."""
+    confirmed_if_lossy(session, partial(webhook_routes.remove, name), f"Remove {name}?", yes=yes)
     if session.structured or session.output == "name":
         show_value(session, {"name": name}, [], key="name")
     session.narrate(f"webhook {clean(name)}: removed")
@@ -233,16 +238,20 @@ def webhook_remove(session: CliSession, name: str) -> None:
 )
 @click.option("--skip", is_flag=True, help="Skip undelivered events before ID.")
 @_NAME
+@YES
 @click.pass_obj
-def webhook_replay(session: CliSession, name: str, from_id: int, skip: bool) -> None:
-    """Send earlier events again.
+def webhook_replay(session: CliSession, name: str, from_id: int, skip: bool, yes: bool) -> None:
+    """Send earlier events again, or skip some that wait.
 
-    `webhook show` says how far back they are kept.
+    `webhook show` says how far back they are kept. At a terminal, it asks before it skips any.
     """
-    view = session.run(webhook_routes.replay(name, from_id, skip=skip))
+    view = confirmed_if_lossy(session, partial(webhook_routes.replay, name, from_id, skip=skip), "Skip?", yes=yes)
     if session.structured or session.output == "name":
         show_value(session, view, [], key="name")
-    session.narrate(f"webhook {clean(name)}: sending {count(view['waiting'], 'event')}, starting with id {from_id}")
+    if view["waiting"]:
+        session.narrate(f"webhook {clean(name)}: sending {count(view['waiting'], 'event')}, starting with id {from_id}")
+    else:
+        session.narrate(f"webhook {clean(name)}: nothing to send; its next event has id {view['last'] + 1}")
 
 
 @webhook.command("test", examples=("depalmactl webhook test ci",))

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import shlex
+from collections.abc import Callable
 from operator import methodcaller
 
 from aiohttp import web
 
 from depalma.common.joining import is_signed
 from depalma.master.api.context import Api, now
-from depalma.master.api.previews import PREVIEW_QUERY, ask_first, digest_of
+from depalma.master.api.previews import PREVIEW_QUERY, ask_first, digest_of, refuse_if
 from depalma.master.api.problems import Problem, accepted, bad_field
 from depalma.master.api.request_parsing import BodyDecoder, idempotency_key, integer, query_choice, query_wait_s
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
@@ -31,8 +33,8 @@ from depalma.master.api.submission import check_digest, require_blob
 from depalma.master.blobs.service import BlobService
 from depalma.master.leader.change_notifier import CODE, HOSTS
 from depalma.master.state.cluster_state import ClusterState
-from depalma.master.state.commands import AddCode
-from depalma.master.state.handlers.code import entry_to_restore
+from depalma.master.state.commands import AddCode, Applied
+from depalma.master.state.handlers.code import entry_problem, entry_to_restore, has_same_content
 from depalma.master.state.handlers.validation import name_problem
 from depalma.master.state.hosts import Host
 from depalma.master.state.queries.views import code_view
@@ -48,6 +50,7 @@ from depalma.model.software.code_tree import (
     command_digest,
     withdrawals,
 )
+from depalma.model.text.amounts import counted
 
 _ADD, _ROLLBACK, _RUN, _RETRY = (
     BodyDecoder(CodeToAdd),
@@ -90,7 +93,21 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
     if is_chunked(wanted.digest):
         sha256, chunked = await _sha256_of(api.services.blobs, wanted.digest), wanted.digest
     key, values = idempotency_key(request), (wanted.name, wanted.kind, sha256, size, wanted.by, now())
-    return await _append(api, request, AddCode(key, *values, wanted.requirements, chunked=chunked, lock=wanted.lock))
+    command = AddCode(key, *values, wanted.requirements, chunked=chunked, lock=wanted.lock)
+    return await _append(api, request, command, _preview_of_archive)
+
+
+def _preview_of_archive(state: ClusterState, command: AddCode) -> Preview:
+    """Returns whether code is new, replaces other code, or is in force already."""
+    name, present = command.name, state.code_in_force().get(command.name)
+    digest = digest_of(present and present.index)
+    if present and has_same_content(present, command):
+        return Preview(will_not=[f"Nothing is added, since {name} is the same as {_origin(present)}."], digest=digest)
+    instead = f" instead of {_origin(present)}" if present else ""
+    will = [f"Every host installs this {name}{instead}. Jobs that are already submitted keep their code."]
+    if command.lock:
+        will.append("Its requirements are installed for everybody's tasks.")
+    return Preview(will=will, digest=digest)
 
 
 async def _sha256_of(blobs: BlobService, digest: str) -> str:
@@ -120,7 +137,7 @@ async def rollback(api: Api, request: web.Request) -> web.StreamResponse:
         return _preview_of_rollback(api.state, wanted.index)
 
     await ask_first(api, request, preview, "add_code")
-    return await _append(api, request, command)
+    return _added(api, request, await api.execute(command, "code.rollback", f"entry {wanted.index}"))
 
 
 def _preview_of_rollback(state: ClusterState, index: int) -> Preview:
@@ -154,12 +171,33 @@ async def run(api: Api, request: web.Request) -> web.StreamResponse:
     command = AddCode(
         idempotency_key(request), "command", COMMAND, digest, 0, wanted.by, now(), "", wanted.argv, wanted.timeout_s
     )
-    return await _append(api, request, command)
+    return await _append(api, request, command, _preview_of_command)
 
 
-async def _append(api: Api, request: web.Request, command: AddCode) -> web.StreamResponse:
-    """Commits a log command that adds an entry to the code log, and replies with the entry's index."""
-    applied = await api.execute(command)
+def _preview_of_command(_: ClusterState, command: AddCode) -> Preview:
+    will = [
+        "Every host runs this command once, also those that join later.",
+        "A host on which it fails starts no new jobs until it succeeds there or is withdrawn by a rollback.",
+    ]
+    return Preview(will=will, line=shlex.join(command.argv), digest=digest_of(command.digest))
+
+
+async def _append(
+    api: Api, request: web.Request, command: AddCode, describe: Callable[[ClusterState, AddCode], Preview]
+) -> web.StreamResponse:
+    """Adds an entry with files or with a command to the code log, or shows what that would do."""
+
+    async def preview() -> Preview:
+        await api.tried(command)
+        refuse_if(entry_problem(api.state, command))
+        return describe(api.state, command)
+
+    await ask_first(api, request, preview, "add_code")
+    return _added(api, request, await api.execute(command))
+
+
+def _added(api: Api, request: web.Request, applied: Applied) -> web.StreamResponse:
+    """Replies with the index of a new entry of the code log."""
     assert isinstance(applied.value, int)
     return api.reply(request, CodeAdded(applied.value), status=201, version=applied.version)
 
@@ -170,6 +208,14 @@ async def retry(api: Api, request: web.Request) -> web.StreamResponse:
     for name in wanted.hosts:
         if name not in api.state.hosts:
             raise Problem("unknown_host", f"there is no host {name}")
+
+    async def preview() -> Preview:
+        digest = digest_of(api.state.code_index)
+        if behind := api.services.sessions.behind_in_code(set(wanted.hosts)):
+            return Preview(will=[f"{counted(len(behind), 'host')} will try the next entry again."], digest=digest)
+        return Preview(will_not=["Nothing is tried again, since no such host is connected and behind."], digest=digest)
+
+    await ask_first(api, request, preview, lambda: False)
     await api.record("code.retry", ",".join(wanted.hosts))
     asked = api.services.sessions.retry_code(set(wanted.hosts))
     return api.reply(request, Retried(asked))
@@ -269,15 +315,15 @@ def _entry(api: Api, index: int) -> CodeEntry:
 
 
 ROUTES = (
-    Route("POST", "/v1/code", Permission.SUBMIT, add, Mode.WRITE, "Append to the code log", body=_ADD,
-          returns=CodeAdded, status=201),
+    Route("POST", "/v1/code", Permission.SUBMIT, add, Mode.WRITE, "Append to the code log", query=PREVIEW_QUERY,
+          body=_ADD, returns=CodeAdded, status=201),
     Route("POST", "/v1/code/rollback", Permission.ADMIN, rollback, Mode.WRITE,
           "Append an entry that restores an earlier code tree", query=PREVIEW_QUERY, body=_ROLLBACK,
           returns=CodeAdded, status=201),
     Route("POST", "/v1/code/run", Permission.ADMIN, run, Mode.WRITE, "Append a command that every host runs once",
-          body=_RUN, returns=CodeAdded, status=201),
+          query=PREVIEW_QUERY, body=_RUN, returns=CodeAdded, status=201),
     Route("POST", "/v1/code/retry", Permission.ADMIN, retry, Mode.WRITE,
-          "Make hosts retry the entry at which they failed", body=_RETRY, returns=Retried),
+          "Make hosts retry the entry at which they failed", query=PREVIEW_QUERY, body=_RETRY, returns=Retried),
     Route("GET", "/v1/code", Permission.VIEW, listing, Mode.READ, "List the code log", query=READ_QUERY,
           returns=CodeList),
     Route("GET", "/v1/code/status", Permission.VIEW, status, Mode.READ, "Show every host's code index",

@@ -13,7 +13,7 @@ from depalma.master.api.data_versions import is_version, readable_versions, stor
 from depalma.master.api.job_data import check_reader, find_data_set
 from depalma.master.api.long_responses import within_one_poll
 from depalma.master.api.permissions import check_job, refusal
-from depalma.master.api.previews import PREVIEW_QUERY, ask_first, digest_of
+from depalma.master.api.previews import PREVIEW_QUERY, ask_first, digest_of, execute_as_shown, refuse_if
 from depalma.master.api.problems import Problem
 from depalma.master.api.request_parsing import BodyDecoder, idempotency_key, query_choice, query_flag
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
@@ -24,11 +24,12 @@ from depalma.master.leader.job_outputs import NO_FILES, TOO_MANY, JobFiles, has_
 from depalma.master.leader.job_packing import pack_tree, upload_tree
 from depalma.master.state.commands import Applied
 from depalma.master.state.commands.data_sets import AddDataSet, RemoveDataSet, SetDataSet
-from depalma.master.state.handlers.data_sets import data_set_problem
+from depalma.master.state.handlers.data_sets import change_problem, data_set_problem, version_problem
 from depalma.master.state.handlers.validation import name_problem
 from depalma.master.state.queue.awaited_ends import advice_on_parts, end_of
 from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.api.previews import Preview
+from depalma.model.attempts.ports import ALL_USERS
 from depalma.model.data.data_sets import DataSet, DataSetView, replacement_problem
 from depalma.model.jobs import Maker, data_versions_of
 from depalma.model.protocols.blobs import HOST_AWAY, NOT_PACKED, Packed
@@ -82,23 +83,52 @@ _CHANGE = BodyDecoder(DataSetChange)
 
 async def add(api: Api, request: web.Request) -> web.StreamResponse:
     """Adds a data set, or its next version."""
-    applied = await _add(api, request, await api.parsed(request, _ADD))
+    wanted: DataSetToAdd = await api.parsed(request, _ADD)
+    command = await _command_to_add(api, request, wanted)
+
+    async def preview() -> Preview:
+        await _check_can_add(api, wanted.name, force=wanted.force)
+        contents = f"{counted(wanted.files, 'file')} ({size_text(wanted.size_bytes)})"
+        return _preview_of_version(api, wanted.name, contents, command.tree)
+
+    await ask_first(api, request, preview, "data.add")
+    applied = await _execute_and_free(api, command)
     assert isinstance(applied.value, int)
     return api.reply(request, VersionAdded(applied.value), status=201, version=applied.version)
 
 
-async def _add(api: Api, request: web.Request, wanted: DataSetToAdd, made_by: Maker | None = None) -> Applied:
-    """Validates a data set, makes its tree durable, and commits it as the next version of its name."""
+async def _command_to_add(
+    api: Api, request: web.Request, wanted: DataSetToAdd, made_by: Maker | None = None
+) -> AddDataSet:
+    """Validates a data set, makes its tree durable, and returns the log command that adds it."""
     user = await _owner_to_change(api, wanted.name)
     command = AddDataSet(
         idempotency_key(request), wanted.name, user, wanted.tree, wanted.files, wanted.size_bytes, now(),
         _name_of_caller(api), wanted.force or None, made_by,
     )  # fmt: skip
-    wrong = data_set_problem(command)
-    if wrong is not None:
-        raise Problem(wrong.code, wrong.message)
+    refuse_if(data_set_problem(command))
     tree = await prepare_payload(wanted.tree, "tree", api.services.blobs)
-    return await _execute_and_free(api, replace(command, tree=tree, at=now()))
+    return replace(command, tree=tree, at=now())
+
+
+def _preview_of_version(api: Api, name: str, contents: str, tree: Payload | None = None) -> Preview:
+    """Returns which version new contents become, and whose they replace. A job's files have no tree yet."""
+    former = api.state.data_sets.get(name)
+    digest = digest_of(former)
+    if former is None:
+        return Preview(will=[f"The new data set {name} gets {contents}."], digest=digest)
+    if former.tree == tree:
+        return Preview(will_not=[f"Nothing is added, since version {former.version} has these files."], digest=digest)
+    unless = "" if tree else ", unless it has these already"
+    will = [f"{name} gets {contents} as version {former.version + 1}{unless}. New jobs and schedules read that."]
+    goes = [f"Version {former.version} of {_owner(former)}'s {name} stays only while a job has it."]
+    if replacement_problem(former, _name_of_caller(api)):
+        return Preview(will=will, loses=goes, digest=digest)
+    return Preview(will=will + goes, digest=digest)
+
+
+def _owner(data_set: DataSet) -> str:
+    return data_set.user or data_set.login or "the shared token"
 
 
 async def add_from_job(api: Api, request: web.Request) -> web.StreamResponse:
@@ -110,6 +140,11 @@ async def add_from_job(api: Api, request: web.Request) -> web.StreamResponse:
     name = request.match_info["name"]
     await _check_can_add(api, name, force=wanted.force)
     files = await _files_to_add(api, wanted.job, wanted.task)
+
+    async def preview() -> Preview:
+        return _preview_of_version(api, name, f"the files of {Dependency(wanted.job, task=wanted.task).source}")
+
+    await ask_first(api, request, preview, "data.add")
     try:
         tree = await _store_data_set(api.services.blobs, files, api.caller)
     except BadBlob as error:
@@ -117,7 +152,7 @@ async def add_from_job(api: Api, request: web.Request) -> web.StreamResponse:
     if tree.pending:
         return api.reply(request, JobAdded(pending=True), status=202)
     stored = DataSetToAdd(name, Payload(digest=tree.digest), tree.files, tree.files_bytes, wanted.force)
-    applied = await _add(api, request, stored, Maker(wanted.job, wanted.task))
+    applied = await _execute_and_free(api, await _command_to_add(api, request, stored, Maker(wanted.job, wanted.task)))
     assert isinstance(applied.value, int)
     added = JobAdded(version=applied.value, files=tree.files, size_bytes=tree.files_bytes)
     return api.reply(request, added, status=201, version=applied.version)
@@ -147,11 +182,9 @@ async def _files_to_add(api: Api, job_id: int, task: int | None) -> JobFiles:
 
 async def _check_can_add(api: Api, name: str, *, force: bool) -> None:
     """Refuses early what adding a data set would refuse: a bad name, or another's name."""
-    if wrong := name_problem("name", name):
-        raise Problem(wrong.code, wrong.message)
-    await _owner_to_change(api, name)
-    if not force and (problem := replacement_problem(api.state.data_sets.get(name), _name_of_caller(api))):
-        raise Problem("name_taken", problem)
+    refuse_if(name_problem("name", name))
+    user = await _owner_to_change(api, name)
+    refuse_if(version_problem(api.state, name, user, _name_of_caller(api), force))
 
 
 def _name_of_caller(api: Api) -> str:
@@ -189,8 +222,25 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
     wanted: DataSetChange = await api.parsed(request, _CHANGE)
     name = request.match_info["name"]
     user = await _owner_to_change(api, name)
-    applied = await api.execute(SetDataSet(idempotency_key(request), name, user, wanted.readers, now()))
+    command = SetDataSet(idempotency_key(request), name, user, wanted.readers, now())
+
+    def preview() -> Preview:
+        refuse_if(change_problem(api.state, command))
+        return _preview_of_readers(api.state.data_sets[name], wanted.readers)
+
+    applied = await execute_as_shown(api, request, command, preview, "data.set")
     return api.reply(request, Empty(), version=applied.version)
+
+
+def _preview_of_readers(data_set: DataSet, readers: tuple[str, ...]) -> Preview:
+    def in_words(names: tuple[str, ...]) -> str:
+        return "all users" if ALL_USERS in names else ", ".join(sorted(set(names))) or "nobody else"
+
+    before, after, digest = in_words(data_set.readers), in_words(readers), digest_of(data_set)
+    if set(readers) == set(data_set.readers):
+        return Preview(will_not=["Nothing changes, since these are its readers already."], digest=digest)
+    will = f"Beside its owner and administrators, {after} may read {data_set.name}. Until now: {before}."
+    return Preview(will=[will], digest=digest)
 
 
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
@@ -215,7 +265,7 @@ def _preview_of_removal(api: Api, data_set: DataSet) -> Preview:
     def uses_it(spec: JobSpec) -> bool:
         return any(used.tree == data_set.tree for used in data_versions_of(spec))
 
-    owner, size = data_set.user or data_set.login or "the shared token", size_text(data_set.size_bytes)
+    owner, size = _owner(data_set), size_text(data_set.size_bytes)
     loses = [f"Version {data_set.version} of {owner}'s {name} goes, with {counted(data_set.files, 'file')} ({size})."]
     if data_set.readers:
         loses.append(f"Its readers lose it too: {', '.join(data_set.readers)}.")
@@ -287,15 +337,16 @@ async def _store_data_set(blobs: BlobService, files: JobFiles, caller: Caller) -
 
 ROUTES = (
     Route("POST", "/v1/data", Permission.SUBMIT, add, Mode.WRITE, "Add a data set, or a version of your own",
-          body=_ADD, returns=VersionAdded, status=201),
+          query=PREVIEW_QUERY, body=_ADD, returns=VersionAdded, status=201),
     Route("POST", "/v1/data/{name}/from-job", Permission.SUBMIT, add_from_job, Mode.WRITE,
-          "Add the files of a job as a data set", body=_ADD_JOB, returns=JobAdded, status=201, other_statuses=(202,)),
+          "Add the files of a job as a data set", query=PREVIEW_QUERY, body=_ADD_JOB, returns=JobAdded,
+          status=201, other_statuses=(202,)),
     Route("GET", "/v1/data", Permission.VIEW, listing, Mode.READ, "List data sets", query=READ_QUERY,
           returns=DataSetList),
     Route("GET", "/v1/data/{name}", Permission.SUBMIT, show, Mode.READ, "Show a data set that you may read",
           query=READ_QUERY | {"intent", "force"}, returns=DataSetView),
     Route("PATCH", "/v1/data/{name}", Permission.SUBMIT, change, Mode.WRITE, "Set who reads a data set of your own",
-          body=_CHANGE, returns=Empty),
+          query=PREVIEW_QUERY, body=_CHANGE, returns=Empty),
     Route("DELETE", "/v1/data/{name}", Permission.SUBMIT, remove, Mode.WRITE, "Remove a data set of your own",
           query=PREVIEW_QUERY, returns=DataSetRemoved),
 )  # fmt: skip

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from aiohttp import web
 
+from depalma.master.api import webhook_previews
 from depalma.master.api.context import Api, now
+from depalma.master.api.previews import PREVIEW_QUERY, execute_as_shown
 from depalma.master.api.problems import Problem, bad_field, shown
 from depalma.master.api.request_parsing import BodyDecoder, idempotency_key, query_wait_s
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
@@ -20,11 +22,21 @@ from depalma.master.api.schemas import (
     WebhookToAdd,
 )
 from depalma.master.leader.change_notifier import ANY
-from depalma.master.state.commands import AddWebhook, RemoveWebhook, ReplayWebhook, SetWebhook, TryWebhook
+from depalma.master.state.cluster_state import ClusterState
+from depalma.master.state.commands import (
+    AddWebhook,
+    AnyLogCommand,
+    Applied,
+    RemoveWebhook,
+    ReplayWebhook,
+    SetWebhook,
+    TryWebhook,
+)
 from depalma.master.state.outbox import OWN_KINDS, Webhook, matches
 from depalma.master.state.queries.events import KINDS
 from depalma.master.state.snapshot.new_cluster import NUMBERS_JUMP
 from depalma.model import WebhookView
+from depalma.model.api.previews import Preview
 from depalma.model.api.views import WebhookSaved
 from depalma.model.text.amounts import counted
 
@@ -79,6 +91,12 @@ def _check_kinds(kinds: Sequence[str] | None) -> None:
             raise bad_field("kinds", pattern, f"*, job.*, and the like, or {allowed}")
 
 
+async def _execute[C: AnyLogCommand](
+    api: Api, request: web.Request, command: C, preview: Callable[[ClusterState, C], Preview], kind: str
+) -> Applied:
+    return await execute_as_shown(api, request, command, lambda: preview(api.state, command), kind)
+
+
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
     """Lists the webhooks."""
     return api.reply(request, WebhookList([_view(api, each) for each in api.state.webhooks.by_name.values()]))
@@ -93,12 +111,11 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
     """Adds a webhook; the response has its secret."""
     wanted: WebhookToAdd = await api.parsed(request, _ADD)
     _check_kinds(wanted.kinds)
-    applied = await api.execute(
-        AddWebhook(
-            idempotency_key(request), wanted.name, wanted.url, wanted.kinds, wanted.jobs, wanted.tags, wanted.users,
-            secrets.token_urlsafe(_SECRET_BYTES), wanted.keep, now(), wanted.by,
-        )
+    command = AddWebhook(
+        idempotency_key(request), wanted.name, wanted.url, wanted.kinds, wanted.jobs, wanted.tags, wanted.users,
+        secrets.token_urlsafe(_SECRET_BYTES), wanted.keep, now(), wanted.by,
     )  # fmt: skip
+    applied = await _execute(api, request, command, webhook_previews.of_addition, "add_webhook")
     # A repeated request creates another secret, which is not used: the valid one is in the state.
     webhook = _find(api, wanted.name)
     headers = {"Location": f"/v1/webhooks/{wanted.name}"}
@@ -112,12 +129,11 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
     wanted: WebhookChange = await api.parsed(request, _CHANGE)
     _check_kinds(wanted.kinds)
     secret = secrets.token_urlsafe(_SECRET_BYTES) if wanted.new_secret else None
-    applied = await api.execute(
-        SetWebhook(
-            idempotency_key(request), name, now(), wanted.url, wanted.kinds, wanted.jobs, wanted.tags, wanted.users,
-            secret, wanted.keep, wanted.by,
-        )
+    command = SetWebhook(
+        idempotency_key(request), name, now(), wanted.url, wanted.kinds, wanted.jobs, wanted.tags, wanted.users,
+        secret, wanted.keep, wanted.by,
     )  # fmt: skip
+    applied = await _execute(api, request, command, webhook_previews.of_change, "set_webhook")
     webhook = _find(api, name)
     answer = WebhookSaved(_view(api, webhook), webhook.secret if wanted.new_secret else "")
     return api.reply(request, answer, version=applied.version)
@@ -126,23 +142,24 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     """Removes a webhook with its undelivered messages."""
     command = RemoveWebhook(idempotency_key(request), request.match_info["webhook"], now(), request.query.get("by", ""))
-    applied = await api.execute(command)
+    applied = await _execute(api, request, command, webhook_previews.of_removal, "remove_webhook")
     return api.reply(request, Empty(), version=applied.version)
 
 
 async def replay(api: Api, request: web.Request) -> web.StreamResponse:
-    """Delivers messages again, from an id on."""
+    """Delivers messages again, from an id on. With `skip`, undelivered ones before that id are left out."""
     name = request.match_info["webhook"]
     wanted: WebhookReplay = await api.parsed(request, _REPLAY)
-    key = idempotency_key(request)
-    applied = await api.execute(ReplayWebhook(key, name, wanted.from_id, wanted.skip, now(), wanted.by))
+    command = ReplayWebhook(idempotency_key(request), name, wanted.from_id, wanted.skip, now(), wanted.by)
+    applied = await _execute(api, request, command, webhook_previews.of_replay, "replay_webhook")
     return api.reply(request, _view(api, _find(api, name)), version=applied.version)
 
 
 async def test(api: Api, request: web.Request) -> web.StreamResponse:
     """Creates a test event for this webhook only, and says whether it was delivered within `wait`."""
     name, by, wait_s = request.match_info["webhook"], request.query.get("by", ""), query_wait_s(request)
-    applied = await api.execute(TryWebhook(idempotency_key(request), name, now(), by))
+    command = TryWebhook(idempotency_key(request), name, now(), by)
+    applied = await _execute(api, request, command, webhook_previews.of_test, "test_webhook")
     number, epoch = applied.value, _find(api, name).epoch
     assert isinstance(number, int)
 
@@ -165,20 +182,20 @@ def _delivery_problem(api: Api, webhook: Webhook, number: int, epoch: int) -> st
     return webhook.error if webhook.has_dropped and webhook.delivered == number else ""
 
 
-_BY = frozenset({"by"})
+_BY = PREVIEW_QUERY | {"by"}
 ROUTES = (
     Route("GET", "/v1/webhooks", Permission.ADMIN, listing, Mode.READ, "List the webhooks", query=READ_QUERY,
           returns=WebhookList),
     Route("GET", "/v1/webhooks/{webhook}", Permission.ADMIN, show, Mode.READ, "Show a webhook and its deliveries",
           query=READ_QUERY, returns=WebhookView),
     Route("POST", "/v1/webhooks", Permission.ADMIN, add, Mode.WRITE, "Add a webhook; its secret is shown only once",
-          body=_ADD, returns=WebhookSaved, status=201),
-    Route("PATCH", "/v1/webhooks/{webhook}", Permission.ADMIN, change, Mode.WRITE, "Change a webhook", body=_CHANGE,
-          returns=WebhookSaved),
+          query=PREVIEW_QUERY, body=_ADD, returns=WebhookSaved, status=201),
+    Route("PATCH", "/v1/webhooks/{webhook}", Permission.ADMIN, change, Mode.WRITE, "Change a webhook",
+          query=PREVIEW_QUERY, body=_CHANGE, returns=WebhookSaved),
     Route("DELETE", "/v1/webhooks/{webhook}", Permission.ADMIN, remove, Mode.WRITE, "Remove a webhook", query=_BY,
           returns=Empty),
     Route("POST", "/v1/webhooks/{webhook}/replay", Permission.ADMIN, replay, Mode.WRITE,
-          "Deliver messages again, from an id on", body=_REPLAY, returns=WebhookView),
+          "Deliver messages again, from an id on", query=PREVIEW_QUERY, body=_REPLAY, returns=WebhookView),
     Route("POST", "/v1/webhooks/{webhook}/test", Permission.ADMIN, test, Mode.WRITE, "Deliver a test event",
           query=_BY | {"wait"}, returns=WebhookTested),
 )  # fmt: skip

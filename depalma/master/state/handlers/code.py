@@ -45,8 +45,13 @@ def add_code(state: ClusterState, command: AddCode) -> Applied | LogCommandRejec
         return Applied(known.value, state.version)
     if command.rollback_of or command.kind == EMPTY:
         return _roll_back(state, command)
+    return entry_problem(state, command) or _append(state, command)
+
+
+def entry_problem(state: ClusterState, command: AddCode) -> LogCommandRejected | None:
+    """Refuses an invalid entry with files or with a command."""
     wrong = _command_problem(command) if command.kind == COMMAND else _archive_problem(command)
-    return wrong or _lock_problem(state, command) or _append(state, command)
+    return wrong or _lock_problem(state, command)
 
 
 def _archive_problem(command: AddCode) -> LogCommandRejected | None:
@@ -123,6 +128,10 @@ def _lasting_lock(tree: dict[str, CodeEntry], command: AddCode) -> CodeLock | No
     return lock_of(tree) if lasts else None
 
 
+def has_same_content(entry: CodeEntry, command: AddCode) -> bool:
+    return (entry.digest, entry.kind, entry.requirements) == (command.digest, command.kind, command.requirements)
+
+
 def _append(state: ClusterState, command: AddCode) -> Applied:
     """Appends a validated entry to the code log, unless the same content is in force under its name.
     Answers the index."""
@@ -130,8 +139,7 @@ def _append(state: ClusterState, command: AddCode) -> Applied:
     if not command.rollback_of and command.kind in ARCHIVE_KINDS:
         tree = state.code_in_force()
         entry, lock = tree.get(command.name), lock or _lasting_lock(tree, command)
-    content = (command.digest, command.kind, command.requirements)
-    if entry is None or (entry.digest, entry.kind, entry.requirements) != content:
+    if entry is None or not has_same_content(entry, command):
         entry = CodeEntry(
             index=state.code_index + 1,
             name=command.name,

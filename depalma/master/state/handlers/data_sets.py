@@ -29,17 +29,10 @@ def add_data_set(state: ClusterState, command: AddDataSet) -> Applied | LogComma
     known = state.dedup.find("data.add", command.request)
     if known:
         return Applied(known.value, state.version)
-    wrong = data_set_problem(command)
+    wrong = data_set_problem(command) or version_problem(state, command.name, command.user, command.by, command.force)
     if wrong:
         return wrong
     newest = state.data_sets.get(command.name)
-    if newest is None and len(state.data_sets) >= MAX_DATA_SETS:
-        return LogCommandRejected("too_many", f"a cluster may have at most {MAX_DATA_SETS} data sets")
-    if newest is not None and newest.user != command.user:
-        return LogCommandRejected("name_taken", f"another user has just added a data set {command.name}")
-    # Old rule: anybody who may change a data set replaces it.
-    if not (command.force or state.replays_before(8)) and (problem := replacement_problem(newest, command.by)):
-        return LogCommandRejected("name_taken", problem)
     if newest is None or newest.tree != command.tree:
         newest = state.data_sets[command.name] = DataSet(
             name=command.name,
@@ -73,6 +66,21 @@ def data_set_problem(command: AddDataSet) -> LogCommandRejected | None:
     )
 
 
+def version_problem(
+    state: ClusterState, name: str, user: str, by: str, force: bool | None
+) -> LogCommandRejected | None:
+    """Refuses a version that `by` adds for the owner `user`, if the name is another's or there is no room for it."""
+    newest = state.data_sets.get(name)
+    if newest is None and len(state.data_sets) >= MAX_DATA_SETS:
+        return LogCommandRejected("too_many", f"a cluster may have at most {MAX_DATA_SETS} data sets")
+    if newest is not None and newest.user != user:
+        return LogCommandRejected("name_taken", f"another user has just added a data set {name}")
+    # Old rule: anybody who may change a data set replaces it.
+    if not (force or state.replays_before(8)) and (problem := replacement_problem(newest, by)):
+        return LogCommandRejected("name_taken", problem)
+    return None
+
+
 def _update_schedules(state: ClusterState, newest: DataSet) -> None:
     """Gives a new version to the schedules that use its data set, since their jobs are yet to be submitted."""
     for schedule in state.schedules.values():
@@ -89,12 +97,16 @@ def set_data_set(state: ClusterState, command: SetDataSet) -> Applied | LogComma
     """Replaces the readers of a data set."""
     if known := state.dedup.find("data.set", command.request):
         return Applied(known.value, state.version)
-    if wrong := _unknown(state, command) or readers_problem(state, command.readers):
+    if wrong := change_problem(state, command):
         return wrong
     state.data_sets[command.name] = replace(state.data_sets[command.name], readers=command.readers)
     state.events.add("data.changed", command.at, detail={"name": command.name, "readers": ", ".join(command.readers)})
     state.dedup.keep("data.set", command.request, None, command.at)
     return Applied(None, state.version)
+
+
+def change_problem(state: ClusterState, command: SetDataSet) -> LogCommandRejected | None:
+    return _unknown(state, command) or readers_problem(state, command.readers)
 
 
 def _unknown(state: ClusterState, command: SetDataSet | RemoveDataSet) -> LogCommandRejected | None:

@@ -35,6 +35,8 @@ MAX_FILTERS: Final = 100
 MAX_URL: Final = 2000
 MAX_ERROR: Final = 300
 MAX_BY: Final = 200
+#: The fields of a webhook that can be changed.
+SETTINGS: Final = ("url", "kinds", "jobs", "tags", "users", "secret", "keep")
 #: By hand: the parsers of different Python versions read the odd URL differently, and replicas must agree.
 _URL = re.compile(r"https?://(?:[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\])(?::(?P<port>[0-9]{1,5}))?(?:[/?][!-~]*)?")
 #: In what was meant as a URL: a password, or a path or query, that is long enough to be a secret.
@@ -49,6 +51,21 @@ def add_webhook(state: ClusterState, command: AddWebhook) -> Applied | LogComman
     """Adds a webhook with an empty outbox. It gets the events from now on, with ids that begin at 1."""
     if state.dedup.find("add_webhook", command.request):
         return Applied(None, state.version)
+    name, webhook = command.name, new_webhook(state, command)
+    if isinstance(webhook, LogCommandRejected):
+        return webhook
+    state.webhooks.add(webhook)
+    if state.events.fresh is None:
+        state.events.fresh = []
+    detail: Detail = {"webhook": name, "url": _shown_url(state, webhook.url), "by": command.by}
+    state.events.add("webhook.added", command.at, detail=detail)
+    state.changes.webhooks.add(name)
+    state.dedup.keep("add_webhook", command.request, None, command.at)
+    return Applied(None, state.version)
+
+
+def new_webhook(state: ClusterState, command: AddWebhook) -> Webhook | LogCommandRejected:
+    """Returns the webhook that a log command would add, or the refusal."""
     name, webhooks = command.name, state.webhooks
     if wrong := name_problem("name", name) or _by_problem(command.by):
         return wrong
@@ -60,16 +77,7 @@ def add_webhook(state: ClusterState, command: AddWebhook) -> Applied | LogComman
         name, command.url, command.kinds, command.jobs, command.tags, command.users, command.secret, command.keep,
         command.at, command.by, state.version,
     )  # fmt: skip
-    if wrong := _webhook_problem(webhook):
-        return wrong
-    webhooks.add(webhook)
-    if state.events.fresh is None:
-        state.events.fresh = []
-    detail: Detail = {"webhook": name, "url": _shown_url(state, webhook.url), "by": command.by}
-    state.events.add("webhook.added", command.at, detail=detail)
-    state.changes.webhooks.add(name)
-    state.dedup.keep("add_webhook", command.request, None, command.at)
-    return Applied(None, state.version)
+    return _webhook_problem(webhook) or webhook
 
 
 @handler
@@ -77,18 +85,11 @@ def set_webhook(state: ClusterState, command: SetWebhook) -> Applied | LogComman
     """Changes a webhook. A new URL or secret starts a new epoch, so that deliveries in flight are sent again."""
     if state.dedup.find("set_webhook", command.request):
         return Applied(None, state.version)
-    old = state.webhooks.by_name.get(command.name)
-    if old is None:
-        return _unknown(command.name)
-    if old.name == MAIL_WEBHOOK:
-        return bad_field("name", old.name, "another one; mail is set up by `smtp` in the cluster file")
-    fields = ("url", "kinds", "jobs", "tags", "users", "secret", "keep")
-    given = {field: getattr(command, field) for field in fields if getattr(command, field) is not None}
-    new: Webhook = msgspec.structs.replace(old, **given)
-    if wrong := _webhook_problem(new) or _by_problem(command.by):
-        return wrong
-    changed = [field for field in given if getattr(old, field) != getattr(new, field)]
-    if changed:
+    new = changed_webhook(state, command)
+    if isinstance(new, LogCommandRejected):
+        return new
+    old = state.webhooks.by_name[new.name]
+    if changed := [field for field in SETTINGS if getattr(old, field) != getattr(new, field)]:
         if new.url != old.url or new.secret != old.secret:
             new.epoch = state.version
         state.webhooks.by_name[new.name] = new
@@ -101,16 +102,34 @@ def set_webhook(state: ClusterState, command: SetWebhook) -> Applied | LogComman
     return Applied(None, state.version)
 
 
+def changed_webhook(state: ClusterState, command: SetWebhook) -> Webhook | LogCommandRejected:
+    """Returns a copy of a webhook with the settings of a log command, or the refusal."""
+    old = state.webhooks.by_name.get(command.name)
+    if old is None:
+        return _unknown(command.name)
+    if old.name == MAIL_WEBHOOK:
+        return bad_field("name", old.name, "another one; mail is set up by `smtp` in the cluster file")
+    given = {field: getattr(command, field) for field in SETTINGS if getattr(command, field) is not None}
+    new: Webhook = msgspec.structs.replace(old, **given)
+    return _webhook_problem(new) or _by_problem(command.by) or new
+
+
+def named_webhook(
+    state: ClusterState, command: RemoveWebhook | ReplayWebhook | TryWebhook
+) -> Webhook | LogCommandRejected:
+    """Returns the webhook that a log command names, or the refusal."""
+    webhook = state.webhooks.by_name.get(command.name)
+    return _unknown(command.name) if webhook is None else _by_problem(command.by) or webhook
+
+
 @handler
 def remove_webhook(state: ClusterState, command: RemoveWebhook) -> Applied | LogCommandRejected:
     """Removes a webhook with its undelivered events."""
     if state.dedup.find("remove_webhook", command.request):
         return Applied(None, state.version)
-    name = command.name
-    if name not in state.webhooks.by_name:
-        return _unknown(name)
-    if wrong := _by_problem(command.by):
-        return wrong
+    name, webhook = command.name, named_webhook(state, command)
+    if isinstance(webhook, LogCommandRejected):
+        return webhook
     undelivered = state.webhooks.undelivered(name)
     state.webhooks.remove(name)
     if not state.webhooks.by_name:
@@ -127,21 +146,9 @@ def replay_webhook(state: ClusterState, command: ReplayWebhook) -> Applied | Log
     """Moves a webhook's cursor to `from_id`. A new epoch keeps a delivery in flight from undoing that."""
     if known := state.dedup.find("replay_webhook", command.request):
         return Applied(known.value, state.version)
-    name = command.name
-    webhook = state.webhooks.by_name.get(name)
-    if webhook is None:
-        return _unknown(name)
-    if wrong := _by_problem(command.by):
-        return wrong
-    oldest, newest = state.webhooks.oldest(name), webhook.last + 1
-    last = newest if command.skip else webhook.delivered + 1
-    if oldest > last:
-        return LogCommandRejected(
-            "no_longer_kept", f"webhook {name}: nothing is kept up to {last}; the oldest id is {oldest}"
-        )
-    if not oldest <= command.from_id <= last:
-        further = "" if command.skip else f" (with skip, to {newest}: what was not delivered is left out)"
-        return bad_field("from", command.from_id, f"{oldest} to {last}{further}")
+    name, webhook = command.name, webhook_to_replay(state, command)
+    if isinstance(webhook, LogCommandRejected):
+        return webhook
     webhook.delivered = command.from_id - 1
     webhook.epoch = state.version
     waiting = state.webhooks.undelivered(name)
@@ -154,16 +161,31 @@ def replay_webhook(state: ClusterState, command: ReplayWebhook) -> Applied | Log
     return Applied(waiting, state.version)
 
 
+def webhook_to_replay(state: ClusterState, command: ReplayWebhook) -> Webhook | LogCommandRejected:
+    """Returns the webhook of a replay, or the refusal if it cannot go on from that id."""
+    name, webhook = command.name, named_webhook(state, command)
+    if isinstance(webhook, LogCommandRejected):
+        return webhook
+    oldest, newest = state.webhooks.oldest(name), webhook.last + 1
+    last = newest if command.skip else webhook.delivered + 1
+    if oldest > last:
+        return LogCommandRejected(
+            "no_longer_kept", f"webhook {name}: nothing is kept up to {last}; the oldest id is {oldest}"
+        )
+    if not oldest <= command.from_id <= last:
+        further = "" if command.skip else f" (with skip, to {newest}: what was not delivered is left out)"
+        return bad_field("from", command.from_id, f"{oldest} to {last}{further}")
+    return webhook
+
+
 @handler
 def try_webhook(state: ClusterState, command: TryWebhook) -> Applied | LogCommandRejected:
     """Sends a test event to one webhook, whatever its filter."""
     if known := state.dedup.find("test_webhook", command.request):
         return Applied(known.value, state.version)
-    webhook = state.webhooks.by_name.get(command.name)
-    if webhook is None:
-        return _unknown(command.name)
-    if wrong := _by_problem(command.by):
-        return wrong
+    webhook = named_webhook(state, command)
+    if isinstance(webhook, LogCommandRejected):
+        return webhook
     state.events.add("webhook.tested", command.at, detail={"webhook": webhook.name, "by": command.by})
     state.webhooks.put(webhook.name, state.events.records[-1])
     state.changes.webhooks.add(webhook.name)
