@@ -33,7 +33,7 @@ from depalma.client.jobs import changes as job_changes
 from depalma.client.jobs.handles import TaskOutcome
 from depalma.client.jobs.named_jobs import find_job, find_steps
 from depalma.client.jobs.task_sequence import TaskSequence
-from depalma.client.methods.cluster import ClusterMethods, CodeVersion, acknowledged, add_code
+from depalma.client.methods.cluster import ClusterMethods
 from depalma.client.methods.data_sets import DataSetMethods, ValueMethods
 from depalma.client.methods.hosts import HostMethods
 from depalma.client.methods.jobs import HasId, JobMethods, add_schedule, find_ids
@@ -354,18 +354,6 @@ class AsyncClient(
         return await pending.wait_async(timeout_s)
 
     # ------------------------------------------------------------ cluster
-
-    async def add_code(
-        self,
-        path: str | os.PathLike[str],
-        name: str | None = None,
-        *,
-        requirements: str | os.PathLike[str] | None = None,
-        timeout_s: float = 60.0,
-    ) -> CodeVersion:
-        """Puts a module, a directory or a wheel into the code log; see `Client.add_code`."""
-        index = await _in_thread(self._core.run, add_code(path, name, requirements))
-        return await self._run(acknowledged(index, timeout_s))
 
     async def events(self, after: int | None = None, *, follow: bool = False) -> AsyncIterator[EventView]:
         """Yields events after an index, or all that are kept; with `follow` it waits for more and never ends."""

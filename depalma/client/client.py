@@ -20,7 +20,7 @@ from depalma.client.jobs import calls, direct_maps
 from depalma.client.jobs import changes as job_changes
 from depalma.client.jobs.handles import JobHandle
 from depalma.client.jobs.named_jobs import find_job, find_steps
-from depalma.client.methods.cluster import ClusterMethods, CodeVersion, acknowledged, add_code
+from depalma.client.methods.cluster import ClusterMethods
 from depalma.client.methods.data_sets import DataSetMethods, ValueMethods
 from depalma.client.methods.hosts import HostMethods
 from depalma.client.methods.jobs import HasId, JobMethods, add_schedule, find_ids
@@ -370,22 +370,6 @@ class Client(
         return self._run(port_forward.start(self._core, job, port, task, local_port)).wait(timeout_s)
 
     # ------------------------------------------------------------ cluster
-
-    def add_code(
-        self,
-        path: str | os.PathLike[str],
-        name: str | None = None,
-        *,
-        requirements: str | os.PathLike[str] | None = None,
-        timeout_s: float = 60.0,
-    ) -> CodeVersion:
-        """Puts a module, a directory or a wheel into the code log; returns when every live host has it.
-
-        Hosts that have not acknowledged after `timeout_s` are named in `.missing`, with what is known of the reason in
-        `.lagging`. `requirements` is a file of packages, which are locked here, and which every host installs for it.
-        Errors: ArchiveError, BadRequirements.
-        """
-        return self._run(acknowledged(self._run(add_code(path, name, requirements)), timeout_s))
 
     def events(self, after: int | None = None, *, follow: bool = False) -> Iterator[EventView]:
         """Yields events after an index, or all that are kept; with `follow` it waits for more and never ends.

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from depalma.client.api_call import ApiCall, api_method
+from depalma.client.api_call import ApiCall, api_method, file_method
 from depalma.client.decoding import decoded, decoded_rows
 from depalma.client.http.transport import JSON, Request, with_query
 from depalma.client.jobs.calls import SLICE_S
@@ -60,6 +60,26 @@ class ClusterMethods:
         """Makes this master the leader. Errors: Rejected, with the code transfer_failed if it could not take over."""
         yield from master_routes.transfer(master_id)
 
+    @file_method
+    def add_code(
+        self,
+        path: str | os.PathLike[str],
+        name: str | None = None,
+        *,
+        requirements: str | os.PathLike[str] | None = None,
+        timeout_s: float = 60.0,
+    ) -> ApiCall[CodeVersion]:
+        """Puts a module, a directory or a wheel into the code log; returns when every live host has it.
+
+        Hosts that have not acknowledged after `timeout_s` are named in `.missing`, with what is known of the reason in
+        `.lagging`. `requirements` is a file of packages, which are locked here, and which every host installs for it.
+        Errors: ArchiveError, BadRequirements.
+        """
+        from depalma.client.transfers import code_log  # loads the hash library
+
+        index = yield from code_log.add(*code_log.packed(path, name, requirements))
+        return (yield from acknowledged(index, timeout_s))
+
     @api_method
     def roll_back_code(self, index: int, *, timeout_s: float = 60.0) -> ApiCall[CodeVersion]:
         """Appends an entry that restores all code as of an earlier index; waits as `add_code` does.
@@ -100,18 +120,6 @@ class ClusterMethods:
         """Sends `body` as JSON; returns the decoded answer. `key`: idempotency key, made if not given."""
         data = b"" if body is None else msgspec.json.encode(body)
         return (yield Request("POST", path, data, JSON if data else "", key=key)).json()
-
-
-def add_code(
-    path: str | os.PathLike[str], name: str | None, requirements: str | os.PathLike[str] | None
-) -> ApiCall[int]:
-    """Appends an entry to the code log, and returns its index. It blocks while it packs code and locks requirements.
-
-    Errors: ArchiveError, BadRequirements.
-    """
-    from depalma.client.transfers import code_log  # loads the hash library
-
-    return (yield from code_log.add(*code_log.packed(path, name, requirements)))
 
 
 def acknowledged(index: int, timeout_s: float) -> ApiCall[CodeVersion]:
