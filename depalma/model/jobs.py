@@ -618,6 +618,11 @@ def data_versions_of(spec: JobSpec) -> tuple[DataVersion, ...]:
     return (*spec.data, spec.each_file.data) if spec.each_file and spec.each_file.data else spec.data
 
 
+def data_parameters(spec: JobSpec) -> dict[str, str]:
+    """Returns the versions of a job's data sets as parameters for a comparison of jobs: `{"data:corpus": "2"}`."""
+    return {f"data:{used.name}": str(used.version) for used in data_versions_of(spec)}
+
+
 def hub_data(spec: JobSpec) -> list[DataVersion]:
     """Returns the repositories of the Hugging Face Hub that a job has."""
     return [data for data in spec.data if data.hub is not None]

@@ -154,7 +154,8 @@ class JobMethods:
         """Returns a flat row for each task of these jobs, also archived ones, ready for `pandas.DataFrame(rows)`.
 
         A row has `task`, `job`, `index`, `name`, `state`, `caveat`, each parameter, each last reported value,
-        `host` and `run_s`. `sort="loss"` puts the lowest loss first, and `"-loss"` the highest.
+        `host` and `run_s`. Among several jobs, the version of a data set is the parameter `data:NAME`.
+        `sort="loss"` puts the lowest loss first, and `"-loss"` the highest.
         `"min:loss"` and `"-max:acc"` rank by the best value instead of the last, and add its column. Pruned and
         failed tasks, NaN and missing values come last, and `caveat` says so.
         Errors: ValueError, Rejected (unknown_job, job_gone, not_authorised, bad_field if nobody reported `sort`).

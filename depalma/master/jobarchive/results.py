@@ -15,6 +15,7 @@ from depalma.master.state.jobs import Job
 from depalma.master.state.queries.progress import has_stored_values
 from depalma.master.state.queries.task_results import TaskResult
 from depalma.model import JobSpec
+from depalma.model.jobs import data_parameters
 from depalma.upgrades.commands import command_of_results
 
 #: A detail that has results ends with their length and this mark.
@@ -43,6 +44,7 @@ class JobResults(Struct, frozen=True, array_like=True, gc=False):
     packed_tasks: list[bytes]
     readers: tuple[str, ...] = ()
     finished_at: float | None = None
+    data_parameters: dict[str, str] = {}
 
     def command(self) -> JobSpec:
         """Returns a specification that has only the command, which names the parameters. Errors: DAMAGE."""
@@ -73,7 +75,7 @@ def results_of(job: Job, packed_tasks: list[bytes]) -> JobResults:
     )  # fmt: skip
     return JobResults(
         spec.name, spec.user, job.submitted_by, spec.kind, job.first, has_stored_values(job), packed(command),
-        packed_tasks, spec.readers, job.finished_at,
+        packed_tasks, spec.readers, job.finished_at, data_parameters(spec),
     )  # fmt: skip
 
 

@@ -27,6 +27,7 @@ from depalma.master.state.queries.progress import fraction_of, has_stored_values
 from depalma.master.state.queries.task_results import TaskResult, task_results
 from depalma.master.state.steps import BATCH, Steps, batches
 from depalma.model import JobSpec
+from depalma.model.jobs import data_parameters
 from depalma.model.output.progress import AXES, Progress
 from depalma.model.output.ranking import BY_INDEX, MAX_RANKED_ROWS, RankedTask, RankedTasks, caveat_of, standing
 from depalma.model.output.reported_values import MAX_NAMES, LastValues, PackedValues, names_in, picked, plain_name
@@ -84,12 +85,14 @@ class Ranking:
         self._page, self._start = page, start
         self._with_all, self._one_per_job = with_all, one_per_job
         self._read_in_step = 0
+        self._compares_jobs = False
         self._noted_names = ""  #: those of the last task, which most others share
         self._entries: list[_Entry] = []  #: the tasks that may still end up on the page
         self._cutoff: tuple[int, float] | None = None  #: a task with a worse standing cannot reach the page
 
     async def read(self, jobs: Sequence[int]) -> None:
         """Ranks the tasks of these jobs, in slices. Errors: Problem unknown_job, job_gone, not_authorised."""
+        self._compares_jobs = len(jobs) > 1 and not self._one_per_job
         async for sources in _sources(self._api, jobs[bisect_left(jobs, self._start[0]) :] if self._start else jobs):
             await in_slices(self._add_jobs(sources))
             if self._has_read_enough():
@@ -251,6 +254,8 @@ class Ranking:
         if argument == "" and result.array_index is not None:
             argument = f"index {result.array_index}"
             parameters = {"array_index": str(result.array_index), **parameters}
+        if self._compares_jobs:
+            parameters = parameters | (data_parameters(spec) if isinstance(source, Job) else source.data_parameters)
         is_done = result.values and result.state == "succeeded"
         values = dict(result.values) | picked(result.values, self.name)
         return RankedTask(
