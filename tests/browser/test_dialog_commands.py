@@ -401,6 +401,20 @@ def replay_a_webhook(lab: Bench, word: str) -> Case:
 
 
 @case
+def change_a_webhook(lab: Bench, word: str) -> Case:
+    webhook(lab, word)
+    fields = {"URL": f"{lab.receiver}/b?c&d", "Events": "host.*, schedule.added"}
+    return Case("/webhooks", "Change", listed(lab, "/v1/webhooks", word, "url", "kinds"), fields, beside=word)
+
+
+@case
+def skip_an_event(lab: Bench, word: str) -> Case:
+    lab.call("POST", "/v1/webhooks", {"name": word, "url": f"{lab.url('m1')}/refused", "kinds": ["host.lost"]})
+    lab.call("POST", f"/v1/webhooks/{word}/test")
+    return Case("/webhooks", "Skip", listed(lab, "/v1/webhooks", word, "delivered"), beside=word)
+
+
+@case
 def remove_a_webhook(lab: Bench, word: str) -> Case:
     webhook(lab, word)
     return Case("/webhooks", "Remove", listed(lab, "/v1/webhooks", word), beside=word)

@@ -270,6 +270,7 @@ def test_a_webhook_is_reported_as_delivered_only_if_it_was(page_of: PageOf, lab:
     dialog = opened(button(page, "Replay"))
     expect(dialog.get_by_label("From id")).to_have_value("")
     dialog.get_by_label("From id").fill("2")
+    expect(dialog).to_contain_text("The receiver has had 1 of them.")
     confirm(dialog)
     expect(message(page)).to_contain_text("starting with id 2")
     lab.call("DELETE", "/v1/webhooks/chat")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice
 from typing import TYPE_CHECKING
@@ -25,8 +26,18 @@ _COLUMNS: Sequence[Column[AuditViewJson]] = (
     Column("ADDRESS", lambda row: row["address"], optional=True),
     Column("ACTION", lambda row: row["action"]),
     Column("TARGET", lambda row: row["target"] if len(row["target"]) <= 40 else row["target"][:39] + "…", cut=True),
-    Column("DETAIL", lambda row: row["detail"], cut=True),
+    Column("DETAIL", lambda row: _with_times(row["detail"]), cut=True),
 )
+
+
+def _with_times(detail: str) -> str:
+    """Returns the details of an entry with its moments, which are seconds since the epoch, as times."""
+    try:
+        values = json.loads(detail)
+    except ValueError:
+        return detail  # It is empty, or an early release has cut it short.
+    times = {name: moment(value) for name, value in values.items() if name == "until" or name.endswith("_at")}
+    return json.dumps(values | times, ensure_ascii=False, separators=(",", ":")) if times else detail
 
 
 def show_audit_log(session: CliSession, filters: Mapping[str, object], last: int | None) -> None:

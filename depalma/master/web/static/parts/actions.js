@@ -62,8 +62,8 @@ export function removal(what, owner) {
   return { title: `Remove ${what} of ${owner || "the shared token"}`, verb: "Remove", danger: true };
 }
 
-/** Sets who else may read a job or a data set. `words` begin the command, and `save` gets the list of names. */
-export function choiceOfReaders(what, { readers, about, words, save }) {
+/** Sets who else may read a job or a data set. `words` begin the command, and `request` gets the list of names. */
+export function choiceOfReaders(what, { readers, about, words, request }) {
   const hint = "Names of users, or all. Leave it empty for nobody.";
   return {
     title: `Readers of ${what}`,
@@ -71,7 +71,7 @@ export function choiceOfReaders(what, { readers, about, words, save }) {
     about,
     fields: [{ name: "readers", label: "Readers", placeholder: "Nobody", hint, value: readers.join(", ") }],
     command: (values) => ctl(...words, "--readers", parseList(values.readers).join(",")),
-    run: (values) => save(parseList(values.readers)),
+    request: (values) => request(parseList(values.readers)),
   };
 }
 

@@ -11,8 +11,9 @@ import { Filter, Onward, Table, useSettled } from "../parts/table.js";
 const ROWS = 100;
 
 function readable(detail) {
+  const isMoment = (name) => name === "until" || name.endsWith("_at");
   const pair = ([name, value]) =>
-    `${name}: ${name.endsWith("_at") ? dateTime(value) : typeof value === "string" ? value : JSON.stringify(value)}`;
+    `${name}: ${isMoment(name) ? dateTime(value) : typeof value === "string" ? value : JSON.stringify(value)}`;
   try {
     return Object.entries(JSON.parse(detail)).filter(([, value]) => value !== "").map(pair).join(" · ");
   } catch {

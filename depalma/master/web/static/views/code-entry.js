@@ -27,6 +27,7 @@ const rollBack = (index) => ({
 
 function FileChange({ file, first }) {
   const [open, setOpen] = useState(first);
+  const path = [file.name, file.path !== file.name && file.path].filter(Boolean).join("/");
   const lines = () =>
     file.diff
       .replace(/^--- .*\n\+\+\+ .*\n/, "")
@@ -36,12 +37,12 @@ function FileChange({ file, first }) {
   return html`
     <details open=${open} onToggle=${(event) => setOpen(event.target.open)}>
       <summary>
-        <b><bdi>${file.path}</bdi></b> · ${file.change} · +${file.added} −${file.removed}
+        <b><bdi>${path}</bdi></b> · ${file.change} · +${file.added} −${file.removed}
       </summary>
       ${file.note && html`<p class="note">${file.note}</p>`}
       ${open && file.diff &&
       html`
-        <div class="output" role="group" aria-label="Changes of ${file.path}" tabindex="0">${lines()}</div>
+        <div class="output" role="group" aria-label="Changes of ${path}" tabindex="0">${lines()}</div>
       `}
     </details>
   `;

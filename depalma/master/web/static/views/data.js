@@ -1,6 +1,5 @@
 // Data sets with the hosts that have them, and what each user stores.
 
-import { call } from "../core/api.js";
 import { count, NOTHING, number, size } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
@@ -26,7 +25,7 @@ const setReaders = ({ name, readers }) =>
     readers,
     about: "They may download it and use it in their jobs, and its later versions too.",
     words: ["data", "set", name],
-    save: (names) => call("PATCH", path`/v1/data/${name}`, { readers: names }),
+    request: (names) => ({ method: "PATCH", path: path`/v1/data/${name}`, body: { readers: names } }),
   });
 
 const actionsOf = (data) => html`

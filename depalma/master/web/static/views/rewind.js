@@ -3,9 +3,10 @@
 import { useFetched } from "../core/api.js";
 import { count, dateTime, number } from "../core/format.js";
 import { html, useMemo } from "../core/html.js";
-import { now, useView } from "../core/live.js";
+import { now, status, useView } from "../core/live.js";
 import { zone } from "../core/preferences.js";
 import { href, setQuery } from "../core/router.js";
+import { useStore } from "../core/store.js";
 import { ctl, flags } from "../core/text.js";
 import { HostMap } from "../parts/host-map.js";
 import {
@@ -99,6 +100,12 @@ function Moment({ moment: { leader, term, running, queued, hosts, jobs, tasks, m
   `;
 }
 
+/** The link names the master that answers now, since the one that served this page may be gone. */
+function LinkTo({ query }) {
+  const { origin = location.origin } = useStore(status);
+  return html`<${CopyButton} text=${origin + href("/time", query)}>Link to this second<//>`;
+}
+
 export default function Rewind({ query }) {
   const { host } = query;
   const span = Number(query.span) || 3600;
@@ -125,13 +132,12 @@ export default function Rewind({ query }) {
   const shift = (by) => setQuery({ at: at + by < now() ? at + by : null, until: null });
   const last = SPANS.find(([seconds]) => seconds === span)?.[1] ?? `${span}s`;
   const period = until ? { since: `@${Math.max(0, until - span)}`, until: `@${until}` } : { since: last };
-  const link = html`<${CopyButton} text=${location.origin + href("/time", { ...query, at })}>Link to this second<//>`;
   return html`
     <${Page}
       title="Cluster history"
       about="The cluster at ${dateTime(at)} ${zone.value}"
       command=${ctl("events", "--at", `@${at}`, flags({ host }))}
-      actions=${link}
+      actions=${html`<${LinkTo} query=${{ ...query, at }} />`}
     >
       <${Card} command=${ctl("events", "--counts", flags(period))}>
         <div class="row apart">
