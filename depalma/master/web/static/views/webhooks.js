@@ -84,7 +84,6 @@ const skip = (hook) => ({
   verb: "Skip",
   danger: true,
   ...goOn(hook, nextId(hook) + 1, true),
-  outcome: (_, { from }) => ({ message: `${hook.name} goes on from id ${from}.` }),
 });
 
 const remove = ({ name, by }) => ({
