@@ -11,10 +11,10 @@
 //
 // `lead` is a component above the fields. `short` fields stand side by side, and `rare` ones are folded away. A field's
 // `key` is what the API calls it, if that is not its name: refusals then use its label. `leadFields` lists the
-// {key, label} of the fields in `lead`.
+// {key, label} of the fields in `lead`. A field with `time` takes a duration, and refuses one without a unit.
 
 import { call, keepKeys } from "../core/api.js";
-import { parseList } from "../core/format.js";
+import { parseList, withUnit } from "../core/format.js";
 import { html, useId, useLayoutEffect, useMemo, useRef, useState } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { withQuery } from "../core/router.js";
@@ -62,8 +62,8 @@ export function removal(what, owner) {
   return { title: `Remove ${what} of ${owner || "the shared token"}`, verb: "Remove", danger: true };
 }
 
-/** Sets who else may read a job or a data set. `words` begin the command, and `save` gets the list of names. */
-export function choiceOfReaders(what, { readers, about, words, save }) {
+/** Sets who else may read a job or a data set. `words` begin the command, and `request` gets the list of names. */
+export function choiceOfReaders(what, { readers, about, words, request }) {
   const hint = "Names of users, or all. Leave it empty for nobody.";
   return {
     title: `Readers of ${what}`,
@@ -71,7 +71,7 @@ export function choiceOfReaders(what, { readers, about, words, save }) {
     about,
     fields: [{ name: "readers", label: "Readers", placeholder: "Nobody", hint, value: readers.join(", ") }],
     command: (values) => ctl(...words, "--readers", parseList(values.readers).join(",")),
-    run: (values) => save(parseList(values.readers)),
+    request: (values) => request(parseList(values.readers)),
   };
 }
 
@@ -133,7 +133,18 @@ function Secret({ result, close }) {
   `;
 }
 
+function checkTimes({ fields = [] }, values) {
+  for (const { name, label } of fields.filter(({ time }) => time)) {
+    try {
+      withUnit(values[name]);
+    } catch (error) {
+      throw new Error(`${label}: ${error.message}`);
+    }
+  }
+}
+
 async function send(action, values, mark) {
+  checkTimes(action, values);
   const { method = "POST", path, query, body } = await action.request(values);
   return call(method, withQuery(path, { ...query, ...mark }), body);
 }
@@ -247,7 +258,7 @@ function Form({ form, close, leave }) {
     event.preventDefault();
     event.currentTarget.requestSubmit();
   };
-  const field = ({ rare, key, ...one }) => html`
+  const field = ({ rare, key, time, ...one }) => html`
     <${Field} ...${one} value=${typed[one.name]} onValue=${(text) => change({ [one.name]: text })} />
   `;
   const [common, folded] = [fields.filter(({ rare }) => !rare), fields.filter(({ rare }) => rare)];
