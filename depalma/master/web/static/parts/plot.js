@@ -35,12 +35,12 @@ export const Swatch = ({ look, dashed }) => html`
 const nearest = (items, distance) => items.reduce((best, item) => (distance(item) < distance(best) ? item : best));
 const extent = (values) => [values.reduce((a, b) => Math.min(a, b)), values.reduce((a, b) => Math.max(a, b))];
 
-/** Returns whether a parameter of the address lists a chart, and a function that changes this. Titles have no spaces. */
+/** Returns whether a parameter of the address lists a chart, and a function that changes this. No name contains a =. */
 function switchOf(parameter, title) {
-  const titles = address.value.query[parameter]?.split(" ") ?? [];
+  const titles = address.value.query[parameter]?.split("=") ?? [];
   const isOn = titles.includes(title);
   const changed = isOn ? titles.filter((other) => other !== title) : [...titles, title];
-  return [isOn, () => setQuery({ [parameter]: changed.join(" ") })];
+  return [isOn, () => setQuery({ [parameter]: changed.join("=") })];
 }
 
 function Points({ title, lines, axis, format: ownFormat }) {
