@@ -23,7 +23,7 @@ from depalma.master.state.queue.quotas import SLOTS, amount, holders_of, in_word
 from depalma.master.state.queue.resource_requests import GPUS, ResourceRequest
 from depalma.master.state.steps import Steps
 from depalma.model.api.quotes import NO_QUOTES, Quotes
-from depalma.model.task_states import STATES
+from depalma.model.task_states import FAILURE_STATES, STATES
 from depalma.model.text.amounts import counted
 
 _MOST_IN_THE_WAY = 10
@@ -108,7 +108,7 @@ def is_fetching_data(job: Job) -> bool:
 def _ending(job: Job, quotes: Quotes) -> str:
     """Returns a sentence on how a job has ended or why it was cancelled."""
     reason = job_reason(job, quotes)
-    if job.cancelled and not is_cancelled_by_failure(job):
+    if job.cancelled and not is_cancelled_by_failure(job) and job.state() not in FAILURE_STATES:
         return f"Job {job.id} was {reason}."
     verb = STATES[job.state()].verb
     ending = verb if verb.startswith("was ") else f"has {verb}"

@@ -43,7 +43,7 @@ from depalma.model.data.working_directory import left_files
 from depalma.model.machines.hosts import NO_SANDBOX, Isolation
 from depalma.model.software.code_tree import CodeEntry
 from depalma.model.submission.typed_commands import command_line
-from depalma.model.task_states import WAITING_STATES
+from depalma.model.task_states import FAILURE_STATES, WAITING_STATES
 from depalma.model.text.amounts import counted
 
 __all__ = [
@@ -115,7 +115,14 @@ def job_reason(job: Job, quotes: Quotes = NO_QUOTES) -> str:
             by = f": it {job.cancel_reason}"
         else:
             by = ""
+        if job.state() in FAILURE_STATES:  # The reason has to explain that state first.
+            return "; ".join(filter(None, (_telling_line(job, quotes), f"the rest was cancelled{by}")))
         return f"cancelled{by}" + ("" if job.is_final else f", still on hosts: {len(job.running)}")
+    return _telling_line(job, quotes)
+
+
+def _telling_line(job: Job, quotes: Quotes) -> str:
+    """Returns how the task has ended that best explains why a job did not succeed; empty if there is none."""
     index = telling_task(job)
     record = job.outcome(index) if index >= 0 else None
     if record is None:
