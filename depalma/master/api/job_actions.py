@@ -16,7 +16,7 @@ from depalma.master.state.commands import RetryJobs
 from depalma.master.state.handlers.job_changes import was_cancelled
 from depalma.master.state.handlers.job_control import lives, retry_problem
 from depalma.master.state.jobs import Job
-from depalma.master.state.queries.dependent_jobs import failed_before, still_doomed
+from depalma.master.state.queries.dependent_jobs import failed_before, still_doomed, tasks_still_doomed
 from depalma.master.state.queue.gangs import failed_members
 from depalma.master.state.queue.sources import needed_jobs
 from depalma.master.state.steps import Steps
@@ -78,6 +78,8 @@ def sort_out(api: Api, action: str, jobs: Iterable[Job]) -> Steps[tuple[list[Job
     for job in sorted(jobs, key=lambda job: job.id):  # A job waits only for older ones.
         if why := obstacle(state, caller, action, job, ids):
             obstacles[job.id] = why
+        elif action == "retry" and (why := (yield from tasks_still_doomed(state, job, ids))):
+            obstacles[job.id] = f"it {why}; retry that job too"
         else:
             going.append(job)
             ids.add(job.id)

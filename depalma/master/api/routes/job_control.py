@@ -32,7 +32,7 @@ from depalma.master.state.commands import (
 from depalma.master.state.commands.base import no_such_job
 from depalma.master.state.handlers.job_changes import was_cancelled
 from depalma.master.state.handlers.job_control import lives, retry_problem
-from depalma.master.state.queries.dependent_jobs import failed_before
+from depalma.master.state.queries.dependent_jobs import failed_before, tasks_still_doomed
 from depalma.master.state.queries.never_starts import never_warnings
 from depalma.master.state.snapshot.new_cluster import was_submitted
 from depalma.model import JobSpec
@@ -153,12 +153,15 @@ async def retry(api: Api, request: web.Request) -> web.StreamResponse:
     return await _done(api, request, "retry", command, instead=wanted.jobs if causes else ())
 
 
-def _running_again(api: Api, asked: Sequence[int], changed: Sequence[int]) -> list[int]:
+async def _running_again(api: Api, asked: Sequence[int], changed: Sequence[int]) -> list[int]:
     """Returns the jobs of a retry without those that their dependencies have cancelled again at once.
 
     Errors: Problem rejected if one of those was asked for.
     """
     reasons = {job.id: job.cancel_reason for job in map(api.state.jobs.get, changed) if job and job.cancel_reason}
+    for job in filter(None, map(api.state.jobs.get, changed)):
+        if job.id not in reasons and (why := await in_slices(tasks_still_doomed(api.state, job, set()))):
+            reasons[job.id] = why
     running = [job for job in changed if job not in reasons]
     if failed := next((job for job in asked if job in reasons), None):
         advice = f"retry that job, or run this one without it: depalmactl submit --like {failed}"
@@ -256,7 +259,7 @@ async def _done(
 
 async def _outcome(api: Api, action: str, command: _Command, applied: Applied) -> JobsChanged:
     assert isinstance(applied.value, tuple | list)
-    changed = _running_again(api, command.jobs, applied.value) if action == "retry" else [*applied.value]
+    changed = await _running_again(api, command.jobs, applied.value) if action == "retry" else [*applied.value]
     left = filter(None, map(api.state.jobs.get, set(command.jobs).difference(changed)))
     not_done = refusals(DONE[action], (await in_slices(sort_out(api, action, left)))[1])
     living = [job.id for job in map(api.state.jobs.get, changed) if job and not job.cancelled]

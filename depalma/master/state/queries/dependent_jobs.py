@@ -14,6 +14,7 @@ from depalma.master.state.queue.awaited_ends import end_of
 from depalma.master.state.queue.dependencies import doomed, is_met_by
 from depalma.master.state.steps import Steps
 from depalma.master.state.task_states import CANCELLED, FAILURES
+from depalma.model.task_states import UNDONE_STATES
 
 #: `cut`: it loses those of its tasks that wait for cancelled ones. `freed`: it only waited for the end.
 Fate = Literal["cancelled", "cut", "freed", "revived"]
@@ -112,6 +113,21 @@ def _let_down_by(state: ClusterState, job: Job) -> Iterator[Job]:
 
 def _has_failures(job: Job) -> bool:
     return any(job.tally[code] for code in FAILURES)
+
+
+def tasks_still_doomed(state: ClusterState, job: Job, retried: set[int]) -> Steps[str]:
+    """Returns why a retry would bring back no task of a cancelled job that follows others task by task; else empty."""
+    followed = (one.job for one in job.spec.after if one.each and one.when == "ok" and one.job not in retried)
+    sources = [state.jobs[source] for source in followed if source in state.jobs]
+    if not sources or job.state() != "cancelled":
+        return ""
+    cause = None
+    for position in job.positions_of(CANCELLED):
+        partners = ((source, task) for source in sources for task in job.partners_in(source, job.first + position))
+        if not (cause := next((one for one, task in partners if end_of(one, task) in UNDONE_STATES), None)):
+            return ""
+        yield
+    return f"would wait for tasks of job {cause.id}, which have not succeeded" if cause else ""
 
 
 def still_doomed(state: ClusterState, job: Job, retried: set[int]) -> str:
