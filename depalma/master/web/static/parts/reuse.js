@@ -5,11 +5,16 @@ import { html } from "../core/html.js";
 import { ctl } from "../core/text.js";
 import { Card } from "./layout.js";
 
-export function Reuse({ job }) {
-  const reuses = job.asked?.options.some(({ field }) => field === "reuse") && !job.archived;
+/** Returns the master's sentences about a job, or only about its `task`; none unless they are `wanted`. */
+export function useReuseLines(wanted, job, task) {
   // The master reads files to name those that differ, so it is asked again only when the answer may be another.
-  const version = `${job.state} ${job.tasks.total} ${job.tasks.reused} ${job.tasks.queued > 0}`;
-  const lines = useFetched(reuses && `/v1/jobs/${job.id}/explain`, undefined, version).data?.reuse ?? [];
+  const version = task ? task.state : `${job.state} ${job.tasks.total} ${job.tasks.reused} ${job.tasks.queued > 0}`;
+  const route = wanted && !job.archived && `/v1/${task ? `tasks/${task.id}` : `jobs/${job.id}`}/explain`;
+  return useFetched(route, undefined, version).data?.reuse ?? [];
+}
+
+export function Reuse({ job, task }) {
+  const lines = useReuseLines(job?.asked?.options.some(({ field }) => field === "reuse"), job, task);
   if (!lines.length) return null;
-  return html`<${Card} title="Reuse" command=${ctl("why", job.id)}>${lines.map((line) => html`<p>${line}</p>`)}<//>`;
+  return html`<${Card} title="Reuse" command=${!task && ctl("why", job.id)}>${lines.map((line) => html`<p>${line}</p>`)}<//>`;
 }

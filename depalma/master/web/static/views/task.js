@@ -12,6 +12,7 @@ import { gpuUseText } from "../parts/gpu-use.js";
 import { elapsed } from "../parts/job-columns.js";
 import { Card, Facts, hostLink, loaded, momentLink, Notice, Page, taskLink, Warnings, when } from "../parts/layout.js";
 import { outageNotice } from "../parts/outage.js";
+import { Reuse } from "../parts/reuse.js";
 import { iconOf, Reported, RUNNING, State, statesOf, WAITING } from "../parts/state.js";
 import { submitLike } from "../parts/submit.js";
 import { PagedTable } from "../parts/table.js";
@@ -96,6 +97,7 @@ export default function Task({ id, query, me }) {
       <//>
     `}
     ${job && !readable && html`<${Notice} tone="idle" icon="lock">You may not read the output of this job.<//>`}
+    <${Reuse} job=${job} task=${task} />
     ${readable && task.attempt > 0 && html`<${TaskWork} job=${job} task=${task} query=${query} />`}
     <div class="columns">
       <${Attempts} task=${task} />
