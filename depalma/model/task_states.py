@@ -15,6 +15,8 @@ TaskState = Literal[
 ]  # fmt: skip
 #: All states, in the order in which help and error messages name them.
 STATE_WORDS: tuple[TaskState, ...] = get_args(TaskState)
+#: What a graph's table can be filtered by. A task that has succeeded either ran or was reused.
+OUTCOMES = (*STATE_WORDS, "ran", "reused")
 
 #: What a state means. All kinds but the first two are final.
 Kind = Literal[

@@ -36,15 +36,17 @@ _MAX_IDS_CHARACTERS = 3_500
 _FEW_ROWS = 200
 
 
-def fetch_ranking(jobs: Iterable[int], sort: str, limit: int | None, *, with_all: bool = True) -> ApiCall[RankedTasks]:
-    """Returns the first `limit` tasks, or all. Errors: Rejected."""
+def fetch_ranking(
+    jobs: Iterable[int], sort: str, limit: int | None, *, with_all: bool = True, state: str | None = None
+) -> ApiCall[RankedTasks]:
+    """Returns the first `limit` tasks, or all; with a `state`, only those in it. Errors: Rejected."""
     ids = ids_text(sorted(set(jobs))).replace(" ", ",")
     if len(ids) > _MAX_IDS_CHARACTERS:
         advice = "give ranges, or rank whole jobs with: depalmactl jobs --sort NAME"
         raise Rejected(f"these are too many separate jobs for one comparison; {advice}", code="too_large")
 
     def page(rows: int, start: str | None = None) -> ApiCall[RankedTasks]:
-        query = {"jobs": ids, "all": int(with_all), "sort": sort or None, "limit": rows, "from": start}
+        query = {"jobs": ids, "all": int(with_all), "sort": sort or None, "limit": rows, "from": start, "state": state}
         return decoded((yield from job_reports.ranking_page(query, extra_time_s=RANKING_WAIT_S)), RankedTasks)
 
     # Only this first answer looks at all tasks, and so has all names. Its rows are wasted unless they are all of them.

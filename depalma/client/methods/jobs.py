@@ -18,6 +18,7 @@ from depalma.client.jobs import changes as job_changes
 from depalma.client.jobs.graph_steps import Action, chosen_for
 from depalma.client.jobs.named_jobs import find_graph, find_job, find_jobs, find_task
 from depalma.client.jobs.ranking import fetch_ranking, flat_table
+from depalma.client.jobs.samples import FLAT_COLUMNS, fetch_samples, flat_rows
 from depalma.client.options import ChangeOptions
 from depalma.client.output import notebook_display as display
 from depalma.client.output.task_output import OutputFollower, Search, read_text
@@ -149,25 +150,37 @@ class JobMethods:
 
     @api_method
     def compare(
-        self, *jobs: int | str | HasId, sort: str = "", limit: int | None = None
+        self, *jobs: int | str | HasId, sort: str = "", limit: int | None = None, state: str | None = None
     ) -> ApiCall[list[dict[str, Any]]]:
         """Returns a flat row for each task of these jobs, also archived ones, ready for `pandas.DataFrame(rows)`.
 
         A row has `task`, `job`, `index`, `name`, `state`, `caveat`, each parameter, each last reported value,
         `host` and `run_s`. `sort="loss"` puts the lowest loss first, and `"-loss"` the highest.
         `"min:loss"` and `"-max:acc"` rank by the best value instead of the last, and add its column. Pruned and
-        failed tasks, NaN and missing values come last, and `caveat` says so.
+        failed tasks, NaN and missing values come last, and `caveat` says so. `state` filters the tasks.
         Errors: ValueError, Rejected (unknown_job, job_gone, not_authorised, bad_field if nobody reported `sort`).
         """
         if not jobs:
             raise bad_option("jobs", jobs, "one or more jobs")
         if limit is not None and (type(limit) is not int or limit < 1):
             raise bad_option("limit", limit, "a number of rows, 1 or more")
-        ranked = yield from fetch_ranking((yield from find_ids(jobs, "read")), sort, limit)
+        ranked = yield from fetch_ranking((yield from find_ids(jobs, "read")), sort, limit, state=state)
         for note in ranked.notes:
             logging.getLogger("depalma").warning("%s", note)
         table = flat_table(ranked.tasks)
         return [dict(zip(table, row, strict=True)) for row in zip(*table.values(), strict=True)]
+
+    @api_method
+    def samples(self, graph: int | str | HasId, *, state: str | None = None) -> ApiCall[list[dict[str, str]]]:
+        """Returns a row with `sample`, `step`, `task`, `outcome` and `reason` for each task of a graph's samples.
+
+        `graph` is its name, or one of its jobs. `outcome` is `ran`, `reused`, or the state of a task that has not
+        succeeded. `state` keeps the samples that have a task with this outcome. Errors: Rejected (unknown_job).
+        """
+        answer = yield from fetch_samples((yield from find_ids([graph], "read"))[0], state)
+        if answer["more"]:
+            logging.getLogger("depalma").warning("this graph is so large that some of its steps are left out")
+        return [dict(zip(FLAT_COLUMNS, row, strict=True)) for row in flat_rows(answer)]
 
     @api_method
     def cancel_tasks(self, *tasks: str) -> ApiCall[list[str]]:

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
         JobFilesJson,
         JobUsageJson,
         RankedTasksJson,
+        SampleTablesJson,
         SweepJson,
         TaskArgumentJson,
         TaskFilesJson,
@@ -95,6 +96,11 @@ def task_map(job_id: int | str, cells: int, first: int | None, count: int | None
 def timeline(job_id: int | str, bins: int) -> ApiCall[TimelineJson]:
     """Returns how many tasks waited, ran and ended in each of `bins` periods."""
     return get(_path(job_id, "timeline"), {"bins": bins})
+
+
+def samples(job_id: int | str, state: str | None, offset: int, limit: int) -> ApiCall[SampleTablesJson]:
+    """Returns a page of the tables of a job's graph, which have its samples as rows and its steps as columns."""
+    return get(_path(job_id, "samples"), {"state": state, "offset": offset, "limit": limit})
 
 
 def task_files(task: str) -> ApiCall[TaskFilesJson]:

@@ -17,7 +17,6 @@ if TYPE_CHECKING:
         JobListJson,
         JobsFoundJson,
         JobViewJson,
-        LinesJson,
         NamedJobJson,
         QueuePageJson,
         StoredCallJson,
@@ -77,7 +76,7 @@ def _explanation_path(job_id: int | str, index: int | None) -> str:
     return f"{_job_path(job_id) if index is None else task_path(f'{job_id}.{index}')}/explain"
 
 
-def explanation(job_id: int | str, index: int | None = None) -> ApiCall[LinesJson]:
+def explanation(job_id: int | str, index: int | None = None) -> ApiCall[ExplanationJson]:
     """Returns sentences on why a job, or its task of this index, waits, ran where it ran, or failed."""
     return get(_explanation_path(job_id, index))
 

@@ -107,6 +107,7 @@ from depalma.master.api.views import (
     progress,
     ranking,
     result_files,
+    samples,
     why,
 )
 from depalma.master.api.views import cluster as cluster_views
@@ -177,6 +178,7 @@ API_ROUTES: tuple[Route, ...] = (
     *cluster_views.ROUTES,
     *alerts.ROUTES,
     *graph.ROUTES,
+    *samples.ROUTES,
     *job_search.ROUTES,
     *bulk_jobs.ROUTES,
     *job.ROUTES,

@@ -67,10 +67,6 @@ class TasksToAdd(Struct, frozen=True, forbid_unknown_fields=True):
     sources: tuple[SourceGroup, ...] = ()
 
 
-class Lines(Struct, frozen=True):
-    lines: list[str]
-
-
 class Explanation(Struct, frozen=True):
     lines: list[str]
     deadlock: str = ""  #: why the job cannot start while the tasks that have submitted it wait; empty if it can

@@ -25,6 +25,7 @@ from depalma.master.web.pacing import BEAT_S, SEND_S, TICK_S, budget_at, cost_of
 from depalma.master.web.patches import difference
 from depalma.model import JobSpec
 from depalma.model.api.job_views import StoredCall, WhyWaiting
+from depalma.model.api.sample_tables import SampleTables
 from depalma.model.data.working_directory import JobDirectories
 
 #: Turns an error of a handler into what its caller is told.
@@ -46,6 +47,7 @@ _OWN_PACE_S = {
     "/v1/jobs/{job}/curves": 2.0,
     "/v1/jobs/{job}/graph": 1.0,
     "/v1/jobs/{job}/progress": 1.0,
+    "/v1/jobs/{job}/samples": 1.0,
     "/v1/jobs/{job}/timeline": 1.0,
     "/v1/jobs/{job}/usage": 1.0,
     "/v1/load": 5.0,
@@ -93,6 +95,7 @@ class Watch:
         path = self.request.match_info
         personal = any(map(str.isalpha, path.get("job") or path.get("task") or self.request.query.get("job", "")))
         personal |= self.route.returns is WhyWaiting  # It says whether this caller could apply a what-if.
+        personal |= self.route.returns is SampleTables  # Only the owner learns why a task was not reused.
         if personal or may_hold(self.route.returns, _OF_OWNERS) or not self.route.path.startswith(SHARED):
             return self.path, caller
         if caller.role == "viewer" or (caller.reads_all and self.route.path not in WITH_ACTIONS):

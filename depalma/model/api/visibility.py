@@ -177,7 +177,8 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         readers="error outputs failure folder left_files checkpoint warnings may_have_resumed cause files_name",
     ),
     RankedTask: _seen_by(
-        everybody="job name archived task index array_index state host attempt started_at finished_at progress",
+        everybody="job name archived task index array_index state host attempt started_at finished_at progress "
+        "reused_from",
         readers="argument parameters caveat",
     ),
     AttemptView: _seen_by(everybody="number host state started_at finished_at", readers="reason"),

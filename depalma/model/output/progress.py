@@ -147,6 +147,7 @@ class TaskProgress(Struct, frozen=True):
     started_at: float | None = None
     finished_at: float | None = None
     array_index: int | None = None  #: as in `TaskView`
+    reused_from: str = ""  #: as in `TaskView`
 
 
 class Sweep(Struct, frozen=True):

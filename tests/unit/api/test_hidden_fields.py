@@ -37,7 +37,8 @@ def test_every_view_of_a_job_that_viewers_get_is_in_the_table() -> None:
     routes = [route for route in ROUTES if route.permission is Permission.VIEW]
     views = {route.returns for route in routes if "{job}" in route.path or "{task}" in route.path}
     views |= {kind for kind in reachable(one.returns for one in routes) if {"job", "task"} & {*kind.__struct_fields__}}
-    lists_of_views_or_sentences = {"TaskList", "JobGraph", "Lines", "Explanation"}
+    lists_of_views_or_sentences = {"TaskList", "JobGraph", "Explanation"}
+    lists_of_views_or_sentences |= {"SampleTables", "SampleCell"}  # They are made for their caller, step by step.
     assert {kind.__name__ for kind in views - AUDIENCES.keys()} == lists_of_views_or_sentences, ADVICE
 
 

@@ -41,7 +41,7 @@ from depalma.ctl.render.ranking import reported_columns, with_parameters
 from depalma.ctl.render.text_format import ago, clean, duration, listed, moment, outage_text, size
 from depalma.ctl.session import CliSession
 from depalma.model.machines.gpu_fractions import given
-from depalma.model.task_states import STATE_WORDS
+from depalma.model.task_states import OUTCOMES, STATE_WORDS
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobDirectoriesJson, JobViewJson, RankedTaskJson, TaskViewJson
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 
 _Figure = Literal["cpu_s", "peak_memory_bytes", "disk_bytes", "gpu_busy_s", "peak_gpu_memory_bytes"]
 _ROWS = 20
-_REPORTS = ("progress", "failures", "usage", "map", "timeline", "files", "argument")
+_REPORTS = ("progress", "failures", "usage", "map", "timeline", "files", "argument", "samples")
 _USED: Sequence[tuple[str, _Figure, Callable[[float | None], str]]] = (
     ("CPU time", "cpu_s", duration),
     ("Peak memory", "peak_memory_bytes", size),
@@ -84,10 +84,15 @@ _FILTERED_TASK_COLUMNS: Sequence[Column[TaskWithParameters]] = (
         "depalmactl show 42 --tasks failed  # which tasks failed, and why",
         "depalmactl show 42 57 --sort -val/acc -o csv  # compare two sweeps",
         "depalmactl show last --report usage",
+        "depalmactl show pipeline --report samples --tasks failed",
     ),
 )
 @click.option(
-    "--tasks", "state", metavar="STATE", type=click.Choice(STATE_WORDS), help="List only the tasks in this state."
+    "--tasks",
+    "state",
+    metavar="STATE",
+    type=click.Choice(OUTCOMES),
+    help="List only the tasks in this state, or the samples that have one. For samples, also ran or reused.",
 )
 @click.option(
     "--sort",
@@ -101,7 +106,7 @@ _FILTERED_TASK_COLUMNS: Sequence[Column[TaskWithParameters]] = (
     type=click.Choice(_REPORTS),
     metavar="TOPIC",
     help="Print one table: progress (reported numbers), failures (by message), usage (time, memory, disk), "
-    "map (states by index), timeline, files, or a task's argument.",
+    "map (states by index), timeline, files, a task's argument, or a graph's samples (by step).",
 )
 @report.FIRST
 @report.COUNT
@@ -131,19 +136,26 @@ def show(
         return
     targets = [*target, *((job, None) for jobs in more for job in jobs)]
     job, index = targets[0]
+    if topic == "samples":
+        from depalma.ctl.commands.watching.show_samples import show_samples
+
+        refuse_other_options(ctx, "--report samples", "--report", "--tasks", "--limit", "--output")
+        if more or index is not None or (len(targets) > 1 and not isinstance(target, ids.Graph)):
+            raise click.UsageError("--report samples takes one graph, or one of its jobs")
+        show_samples(session, job, state, limit or (_ROWS if is_read_at_terminal(session) else None))
+        return
+    if state not in (None, *STATE_WORDS):
+        raise click.UsageError(f"--tasks {state} needs --report samples")
     is_comparison = len(targets) > 1 or session.output in CSV_FORMATS
-    if is_comparison and (state or topic not in (None, "progress")):
-        raise click.UsageError(f"{'--tasks' if state else f'--report {topic}'} takes one job, and prints no CSV")
+    if is_comparison and topic not in (None, "progress"):
+        raise click.UsageError(f"--report {topic} takes one job, and prints no CSV")
     if topic != "map":
         refuse_without(ctx, "--report map", "--first", "--count")
     if topic not in (None, "progress"):
         refuse_without(ctx, "--report progress", "--sort")
-    if topic or sort:
-        refuse_other_options(
-            ctx, "--report" if topic else "--sort", "--sort", "--limit", "--first", "--count", "--output"
-        )
+        refuse_other_options(ctx, "--report", "--limit", "--first", "--count", "--output")
     if is_comparison or sort or topic == "progress":
-        _compare(session, targets, sort or "", limit)
+        _compare(session, targets, sort or "", state, limit)
     elif topic:
         _show_report(session, topic, targets[0], limit, range_of_map)
     elif index is not None:
@@ -152,7 +164,7 @@ def show(
         _show_job(session, session.run(job_routes.job(job)), state, limit)
 
 
-def _compare(session: CliSession, targets: list[ids.Target], sort: str, limit: int | None) -> None:
+def _compare(session: CliSession, targets: list[ids.Target], sort: str, state: str | None, limit: int | None) -> None:
     """Prints one table of the tasks of all these jobs, ranked by the reported number `sort`. It refuses a task's id."""
     from depalma.ctl.commands.watching.show_ranking import show_ranking
 
@@ -160,7 +172,7 @@ def _compare(session: CliSession, targets: list[ids.Target], sort: str, limit: i
         if index is not None:
             raise click.UsageError(f"this table is about all tasks: give the job, {job}, instead of one task")
     jobs = list(dict.fromkeys(int(job) for job, _ in targets))
-    show_ranking(session, jobs, sort, limit or (_ROWS if is_read_at_terminal(session) else None))
+    show_ranking(session, jobs, sort, state, limit or (_ROWS if is_read_at_terminal(session) else None))
 
 
 def _show_report(

@@ -18,15 +18,15 @@ if TYPE_CHECKING:
     from depalma.client.routes.json_types import RankedTasksJson
 
 
-def show_ranking(session: CliSession, jobs: Sequence[int], sort: str, limit: int | None) -> None:
+def show_ranking(session: CliSession, jobs: Sequence[int], sort: str, state: str | None, limit: int | None) -> None:
     """Prints the tasks of these jobs, ranked by the reported number `sort`: the first `limit`, or all.
 
     Errors: Rejected.
     """
     is_csv, name = session.output in CSV_FORMATS, sort.removeprefix("-")
     # Scripts rely on getting only those tasks of a single job that have reported.
-    with_all = is_csv or len(jobs) > 1
-    ranked = session.run(fetch_ranking(jobs, sort, limit, with_all=with_all))
+    with_all = is_csv or len(jobs) > 1 or state is not None
+    ranked = session.run(fetch_ranking(jobs, sort, limit, with_all=with_all, state=state))
     answer: RankedTasksJson = msgspec.to_builtins(ranked)
     tasks = answer["tasks"]
     if is_csv:

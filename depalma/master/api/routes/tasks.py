@@ -14,13 +14,14 @@ from depalma.master.api.best_tasks import best_index, order_of
 from depalma.master.api.blob_download import send_file
 from depalma.master.api.context import Api
 from depalma.master.api.permissions import check_job
-from depalma.master.api.problems import Problem, bad_field, shown
+from depalma.master.api.problems import Problem, shown
 from depalma.master.api.request_parsing import integer, query_choice, query_integer, query_wait_s
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.routes.archived_jobs import ForgottenJob, find_archived, or_archived, output_gone, result_gone
-from depalma.master.api.routes.job_listing import MAX_PAGE, STATES
+from depalma.master.api.routes.job_listing import MAX_PAGE
 from depalma.master.api.routes.jobs import find_job
 from depalma.master.api.schemas import TaskList
+from depalma.master.api.views.parameters import states_in
 from depalma.master.blobs.service import UnknownBlob
 from depalma.master.leader.job_outputs import Names, names_of
 from depalma.master.leader.task_failures import with_failures
@@ -91,12 +92,7 @@ async def files_names(api: Api, job: Job, tasks: list[int]) -> Names:
 
 def _wanted_states(request: web.Request) -> set[TaskState | None]:
     """Returns the states that `state` lists with commas. None stands for any state."""
-    if "state" not in request.query:
-        return {None}
-    states = set(request.query["state"].split(","))
-    if not states.issubset(STATES):
-        raise bad_field("state", request.query["state"], ", ".join(STATES))
-    return cast(set[TaskState | None], states)
+    return cast(set[TaskState | None], set(states_in(request))) or {None}
 
 
 def _with_outage(api: Api, job: Job, view: TaskView) -> TaskView:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Hashable, Iterable
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import NamedTuple
@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from depalma.common.event_loop import in_slices
 from depalma.master.api.file_search import FileSearch
+from depalma.master.api.sample_layout import Layout
 from depalma.master.jobarchive.archive import JobArchive
 from depalma.master.jobarchive.matches import ArchivedMatches
 from depalma.master.leader.change_notifier import Key
@@ -121,6 +122,7 @@ class Caches:
         self._searches: _Recent[JobSearch, JobMatches] = _Recent(len, _MAX_JOBS)
         self._jobs: _Recent[int, JobCache] = _Recent(lambda cache: cache.figures.rows, _MAX_TASKS)
         self._archived: _Recent[JobSearch, _Archived] = _Recent(lambda each: each.size, _MAX_JOBS)
+        self.layouts: _Recent[Hashable, Layout] = _Recent(Layout.size, _MAX_JOBS)
         self._changed: set[Key] = set()
         self.dependents = _LaterJobs(lambda _, job: source_jobs(job.spec.sources) | {one.job for one in job.spec.after})
         self.children = _LaterJobs(lambda state, job: (above.id for above in islice(lineage(job, state.jobs), 1, 2)))

@@ -14,6 +14,7 @@ from depalma.master.api.route import READ_QUERY, Handler
 from depalma.master.api.routes.archived_jobs import or_archived
 from depalma.master.api.routes.jobs import find_job
 from depalma.master.state.jobs import Job
+from depalma.model.task_states import STATE_WORDS
 from depalma.model.text.names import normalised
 
 PAGE_QUERY = READ_QUERY | {"offset", "limit"}
@@ -54,6 +55,14 @@ def sort_of(query: Mapping[str, str], allowed: Collection[str], default: str) ->
     if text.removeprefix("-") not in allowed:
         raise bad_field("sort", text, f"{', '.join(allowed)}; with a minus before it for descending order")
     return text.removeprefix("-"), text.startswith("-")
+
+
+def states_in(request: web.Request, allowed: Collection[str] = STATE_WORDS) -> frozenset[str]:
+    """Returns the states that `state` lists with commas; none if it is not given."""
+    states = frozenset(request.query["state"].split(",") if "state" in request.query else ())
+    if not states.issubset(allowed):
+        raise bad_field("state", request.query["state"], ", ".join(allowed))
+    return states
 
 
 def with_job(handler: Callable[[Api, web.Request, Job], Awaitable[web.StreamResponse]]) -> Handler:

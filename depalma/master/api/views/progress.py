@@ -145,7 +145,7 @@ def _joined(view: TaskView, attempts: list[AttemptCurves], only_name: str) -> Ta
 
 ROUTES = (
     Route("GET", "/v1/jobs/{job}/progress", Permission.OUTPUT, sweep, Mode.READ,
-          "List the last values that a job's tasks have reported", query=PAGE_QUERY | {"sort", "all", "ends"},
+          "List the last values that a job's tasks have reported", query=PAGE_QUERY | {"sort", "all", "ends", "state"},
           returns=Sweep),
     Route("GET", "/v1/jobs/{job}/curves", Permission.OUTPUT, curves, Mode.READ,
           "Show what tasks have reported and used over time", query=READ_QUERY | {"tasks", "name"}, returns=JobCurves),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from bisect import bisect_left
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Collection, Iterator, Sequence
 from math import inf
 from typing import NamedTuple
 
@@ -18,7 +18,7 @@ from depalma.master.api.problems import Problem, bad_field
 from depalma.master.api.request_parsing import query_flag, query_integer
 from depalma.master.api.route import Mode, Permission, Route
 from depalma.master.api.routes.archived_jobs import ForgottenJob
-from depalma.master.api.views.parameters import PAGE_QUERY, text_of
+from depalma.master.api.views.parameters import PAGE_QUERY, states_in, text_of
 from depalma.master.jobarchive.archive import ArchivePaused
 from depalma.master.jobarchive.arguments import ArgumentReader
 from depalma.master.jobarchive.results import DAMAGE, JobResults
@@ -58,7 +58,7 @@ class Ranking:
 
     `with_all` includes tasks that have reported nothing. With `one_per_job` only the best task of each job counts, and
     jobs that are gone or that the caller may not read are left out instead of refused. Each row has the value that is
-    sorted by among its values, even if that is one like `min:loss`.
+    sorted by among its values, even if that is one like `min:loss`. With `states`, only tasks in these count.
 
     With a `start`, which is a job and an index, the page has the tasks from there on by job and index, whatever `sort`
     is. Reading then ends when the page is full, so `total` and `names` cover only the tasks that were read.
@@ -73,6 +73,7 @@ class Ranking:
         with_all: bool = False,
         one_per_job: bool = False,
         start: tuple[int, int] | None = None,
+        states: Collection[str] = (),
     ) -> None:
         self.name = sort.removeprefix("-") or BY_INDEX
         self.wanted_names = (self.name, plain_name(self.name))
@@ -81,7 +82,7 @@ class Ranking:
         self.notes: list[str] = []
         self._api = api
         self._is_sorted, self._descending = not start and sort not in ("", BY_INDEX), sort.startswith("-")
-        self._page, self._start = page, start
+        self._page, self._start, self._states = page, start, states
         self._with_all, self._one_per_job = with_all, one_per_job
         self._read_in_step = 0
         self._noted_names = ""  #: those of the last task, which most others share
@@ -111,7 +112,7 @@ class Ranking:
             if self._has_read_enough():
                 return
             if isinstance(source, Job) and caller.may_read(source):
-                if self._with_all and not (self._is_sorted or self._start):
+                if self._with_all and not (self._is_sorted or self._start or self._states):
                     yield from self._add_part_on_page(source)
                 elif self._with_all or job in api.state.samples or has_stored_values(source):
                     skipped = self._skipped(job, source.first)
@@ -155,6 +156,8 @@ class Ranking:
                 if not (result.values or self._with_all):
                     continue
                 self._note_names(result.values)
+                if self._states and result.state not in self._states:
+                    continue
                 values = picked(result.values, name) if self._is_sorted or self._one_per_job else {}
                 place = standing(index, result.state, values, name, descending=descending)
                 if not self._one_per_job:
@@ -264,6 +267,7 @@ class Ranking:
             started_at=result.started_at,
             finished_at=result.finished_at,
             array_index=result.array_index,
+            reused_from=result.reused_from,
             job=job,
             name=spec.name if isinstance(source, Job) else source.name,
             archived=isinstance(source, JobResults),
@@ -278,9 +282,9 @@ class Ends(Ranking):
     A chart of a large sweep draws these tasks, and a ranking for each would read all tasks some thirty times.
     """
 
-    def __init__(self, api: Api, names: Sequence[str], *, with_all: bool) -> None:
+    def __init__(self, api: Api, names: Sequence[str], *, with_all: bool, states: Collection[str]) -> None:
         # With a start, all tasks are offered one by one, and none is merely counted.
-        super().__init__(api, "", slice(0, 0), with_all=with_all, start=(0, 0))
+        super().__init__(api, "", slice(0, 0), with_all=with_all, start=(0, 0), states=states)
         self._end_names = names
 
     def _has_read_enough(self) -> bool:
@@ -356,13 +360,13 @@ async def ranked_page(
 ) -> RankedTasks:
     """Returns the page that the query of a request asks for. Errors: those of `Ranking.read`, Problem bad_field."""
     sort, start = text_of(request.query, "sort", is_name=False), _start_of(request)
-    with_all = query_flag(request, "all")
-    ranking = Ranking(api, sort, page, with_all=with_all, start=start)
+    with_all, states = query_flag(request, "all"), states_in(request)
+    ranking = Ranking(api, sort, page, with_all=with_all, start=start, states=states)
     if "ends" in request.query:
         names = request.query["ends"].split("=")  # No name contains this character.
         if len(names) > _MOST_ENDS:
             raise bad_field("ends", f"{len(names)} names", f"up to {_MOST_ENDS}, with = between them")
-        ranking = Ends(api, names, with_all=with_all)
+        ranking = Ends(api, names, with_all=with_all, states=states)
     await ranking.read(jobs)
     if not start and ranking.names and ranking.name != BY_INDEX and not ranking.names.keys() & ranking.wanted_names:
         raise bad_field("sort", sort, f"{BY_INDEX}, or {ranking.choices()}")
@@ -373,7 +377,8 @@ async def ranked_page(
 async def rank(api: Api, request: web.Request) -> web.StreamResponse:
     """Ranks the tasks of several jobs in one table, as in `jobs=42,50-57&sort=-loss`.
 
-    `all=1` adds the tasks that have not reported, and `also=max:acc` adds that value.
+    `all=1` adds the tasks that have not reported, and `also=max:acc` adds that value. `state=failed,lost` keeps
+    only the tasks in these states.
     """
     offset = query_integer(request, "offset", 0)
     page = slice(offset, offset + query_integer(request, "limit", 50, least=1, most=MAX_RANKED_ROWS))
@@ -383,5 +388,5 @@ async def rank(api: Api, request: web.Request) -> web.StreamResponse:
 
 ROUTES = (
     Route("GET", "/v1/ranking", Permission.OUTPUT, rank, Mode.READ, "Rank the tasks of jobs by a reported value",
-          query=PAGE_QUERY | {"jobs", "sort", "all", "from", "ends"}, returns=RankedTasks),
+          query=PAGE_QUERY | {"jobs", "sort", "all", "from", "ends", "state"}, returns=RankedTasks),
 )  # fmt: skip

@@ -20,7 +20,7 @@ from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.routes.archived_jobs import archive_line, or_archived
 from depalma.master.api.routes.jobs import find_job
 from depalma.master.api.routes.tasks import find_task, task_index
-from depalma.master.api.schemas import Explanation, Lines
+from depalma.master.api.schemas import Explanation
 from depalma.master.api.views.job_details import failing_hosts, find_verdict
 from depalma.master.api.views.job_search import job_rows
 from depalma.master.api.views.parameters import PAGE_QUERY, number_of, page_of, text_of, with_job
@@ -228,15 +228,14 @@ async def explain_job(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def explain_task(api: Api, request: web.Request) -> web.StreamResponse:
     """Explains the state of a task: what it waits for, or how it ended."""
-    explanation = await _explanation(api, *find_task(api, request.match_info["task"]))
-    return api.reply(request, Lines(explanation.lines))
+    return api.reply(request, await _explanation(api, *find_task(api, request.match_info["task"])))
 
 
 async def explain_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     """Explains how a forgotten job, or one of its tasks, ended."""
     index = task_index(job, request.match_info["task"]) if "task" in request.match_info else None
     lines = [*explain(api.state, job, index, api.caller.quotes(job)), archive_line(api, job)]
-    return api.reply(request, Explanation(lines) if index is None else Lines(lines))
+    return api.reply(request, Explanation(lines))
 
 
 ROUTES = (
@@ -247,5 +246,5 @@ ROUTES = (
     Route("GET", "/v1/jobs/{job}/explain", Permission.VIEW, or_archived(explain_job, explain_archived), Mode.READ,
           "Explain the state of a job", query=READ_QUERY, returns=Explanation),
     Route("GET", "/v1/tasks/{task}/explain", Permission.VIEW, or_archived(explain_task, explain_archived), Mode.READ,
-          "Explain the state of a task", query=READ_QUERY, returns=Lines),
+          "Explain the state of a task", query=READ_QUERY, returns=Explanation),
 )  # fmt: skip

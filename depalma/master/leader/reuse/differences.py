@@ -14,6 +14,7 @@ from depalma.master.state.jobs import Job
 from depalma.master.state.printable_text import shown
 from depalma.master.state.task_states import SUCCEEDED
 from depalma.model.submission.reuse import ReuseForecast
+from depalma.model.submission.sources import source_jobs
 from depalma.model.text.amounts import counted
 
 #: Earlier jobs of the same name that are searched for a task with the same name or argument.
@@ -49,22 +50,33 @@ class Explainer:
     """Explains one job with `reuse`. It compares with the user's last jobs of the same name, which is only a hint."""
 
     def __init__(self, comparer: Comparer, jobs: Mapping[int, Job], earlier: Iterable[Job], job: Job) -> None:
-        """`earlier` has the jobs of the state, the newest first. Those of a graph of the same name are preferred."""
+        """`earlier` has other jobs, the newest first. Those of a graph of the same name are preferred."""
         self._comparer = comparer
         self._jobs = jobs
         self._job = job
         self._given = comparer.given_to(jobs, job)
         who = job.spec.name, job.spec.user, job.submitted_by
         alike = (one for one in earlier if one.spec.reuse and (one.spec.name, one.spec.user, one.submitted_by) == who)
-        with_results = (one for one in alike if one.id < job.id and one.tally[SUCCEEDED] and not one.removed)
+        with_results = (one for one in alike if one.id < job.id and one.tally[SUCCEEDED])
         nearest = nsmallest(_EARLIER_JOBS, with_results, key=lambda one: _graph_of(one) != _graph_of(job))
         self._earlier = [comparer.given_to(jobs, one) for one in nearest]
         self._by_identity: dict[int, dict[object, int]] = {}
+        #: By earlier job, one whose files a comparison with it would need, but which are gone; 0 if there is none.
+        self._lacking = {one.id: self._gone_job(one) for one in nearest}
+        self._is_of_one = job.total == 1
+
+    def _gone_job(self, earlier: Job) -> int:
+        """Returns the first whose files are gone among an earlier job and the sources of both jobs; else 0."""
+        needed = [earlier.id]
+        for spec in (earlier.spec, self._job.spec):
+            needed += (*(one.job for one in spec.after if one.files), *source_jobs(spec.sources))
+        return next((one for one in needed if one not in self._jobs or self._jobs[one].removed), 0)
 
     async def forecast(self, only: int | None = None) -> ReuseForecast:
         """Explains all tasks, or `only` one."""
         job, keys = self._job, self._job.keys
         assert keys is not None
+        self._is_of_one = job.total == 1 or only is not None
         indices = range(job.first, job.first + job.total)[:_MOST_TASKS] if only is None else [only]
         compared = [index for index in indices if keys.has_key(index - job.first)]
         running = [index for index in compared if not job.origin_of(index)]
@@ -93,15 +105,15 @@ class Explainer:
     def _subject(self, tasks: int) -> str:
         if self._job.awaits_tasks:
             return "Its tasks are"
-        return "It is" if self._job.total == 1 else f"{counted(tasks, 'task')} {'is' if tasks == 1 else 'are'}"
+        return "It is" if self._is_of_one else f"{counted(tasks, 'task')} {'is' if tasks == 1 else 'are'}"
 
     async def _line_of_waiting(self, tasks: int) -> str:
         """Explains tasks that still wait for other jobs. A change of their own is known already."""
-        if self._earlier:
-            now, before = await self._given.from_submission(), await self._earlier[0].from_submission()
+        if last := next((one for one in self._earlier if self._lacking[one.job.id] != one.job.id), None):
+            now, before = await self._given.from_submission(), await last.from_submission()
             if names := _differing(now, before):
                 changes = await self._changes(names, now, before)
-                return f"{self._subject(tasks)} not going to be reused from job {self._earlier[0].job.id}: {changes}."
+                return f"{self._subject(tasks)} not going to be reused from job {last.job.id}: {changes}."
         return f"{self._subject(tasks)} compared with earlier tasks once the wait for other jobs is over."
 
     async def _lines_of_running(self, indices: list[int]) -> list[str]:
@@ -110,16 +122,26 @@ class Explainer:
         examples: dict[_Cause, tuple[Parts, Parts]] = {}
         slices = Slices()
         for index in indices:
-            cause = _NEW
-            if counterpart := await self._counterpart(index):
-                earlier, other = counterpart
-                now = await self._given.shared() | await self._given.own(index)
-                before = await earlier.shared() | await earlier.own(other)
-                cause = earlier.job.id, _differing(now, before)
-                examples.setdefault(cause, (now, before))
+            cause, example = await self._compared(index)
+            examples.setdefault(cause, example)
             groups.setdefault(cause, []).append(index)
             await slices.pause_if_due()
-        return [await self._line(cause, tasks, examples.get(cause)) for cause, tasks in groups.items()]
+        return [await self._line(cause, tasks, examples[cause]) for cause, tasks in groups.items()]
+
+    async def cause_of(self, index: int) -> str:
+        """Returns a clause that says why a task was not reused. Errors: contents.UNREADABLE."""
+        return await self._clause(*await self._compared(index))
+
+    async def _compared(self, index: int) -> tuple[_Cause, tuple[Parts, Parts]]:
+        """Returns why a task was not reused, and what it and its counterpart were given, as far as that is known."""
+        if (counterpart := await self._counterpart(index)) is None:
+            return _NEW, ({}, {})
+        earlier, other = counterpart
+        if self._lacking[earlier.job.id]:
+            return (earlier.job.id, ()), ({}, {})
+        now = await self._given.shared() | await self._given.own(index)
+        before = await earlier.shared() | await earlier.own(other)
+        return (earlier.job.id, _differing(now, before)), (now, before)
 
     async def _repeated(self, indices: list[int]) -> dict[int, tuple[Job, int]]:
         """Returns for the tasks of a job with `no_reuse` the earlier tasks whose results they would have taken."""
@@ -152,7 +174,7 @@ class Explainer:
             await slices.pause_if_due()
         lines = [f"{self._subject(len(tasks))} computed anew, {finding}." for finding, tasks in same.items()]
         for index, origin, now, before in changed[:_NAMED]:
-            who = "It" if self._job.total == 1 else f"Task {self._job.id}.{index} ({await self._name_of(index)})"
+            who = "It" if self._is_of_one else f"Task {self._job.id}.{index} ({await self._name_of(index)})"
             changes = await self._changes(_differing(now, before), now, before)
             lines.append(f"{who} differs from job {origin}, though it was given the same: {changes}.")
         if others := [f"{self._job.id}.{index}" for index, *_ in changed[_NAMED:]]:
@@ -160,10 +182,15 @@ class Explainer:
         return lines
 
     async def _counterpart(self, index: int) -> tuple[Given, int] | None:
-        """Returns the newest task that has succeeded with the same name, argument or index."""
+        """Returns the newest task that has succeeded with the same name, argument or index.
+
+        A job whose files are gone no longer tells which tasks it had. An older one would give a false reason.
+        """
         identity = await self._given.identity_of(index)
         for earlier in self._earlier:
             job = earlier.job
+            if self._lacking[job.id] == job.id:
+                return earlier, job.first
             if job.id not in self._by_identity:
                 tasks, slices = self._by_identity.setdefault(job.id, {}), Slices()
                 for position in islice(job.positions_of(SUCCEEDED), _MOST_TASKS):
@@ -173,18 +200,24 @@ class Explainer:
                 return earlier, other
         return None
 
-    async def _line(self, cause: _Cause, tasks: list[int], example: tuple[Parts, Parts] | None) -> str:
-        (earlier, names), job = cause, self._job
+    async def _line(self, cause: _Cause, tasks: list[int], example: tuple[Parts, Parts]) -> str:
         subject = f"{self._subject(len(tasks))} not reused"
-        if job.total > len(tasks):
+        if self._job.total > len(tasks) and not self._is_of_one:
             subject += f" ({_listed([await self._name_of(task) for task in tasks[:_NAMED]], len(tasks))})"
-        if example is not None and names:
-            return f"{subject}: since job {earlier}, {await self._changes(names, *example)}."
-        if example is not None:
-            return f"{subject}, since the result of job {earlier} is gone, was cut short, or came too late."
+        return f"{subject}: {await self._clause(cause, example)}."
+
+    async def _clause(self, cause: _Cause, example: tuple[Parts, Parts]) -> str:
+        (earlier, names), name = cause, shown(self._job.spec.name)
+        if names:
+            return f"since job {earlier}, {await self._changes(names, *example)}"
+        if gone := self._lacking.get(earlier):
+            other = "it" if gone == earlier else f"job {earlier}"
+            return f"the files of job {gone} are gone, so what differs from {other} is no longer known"
+        if earlier:
+            return f"the result of job {earlier} is gone, was cut short, or came too late"
         if not self._earlier:
-            return f"{subject}: no earlier job {shown(job.spec.name)} with --reuse has a result."
-        return f"{subject}: no earlier job {shown(job.spec.name)} has succeeded with the same argument or index."
+            return f"no earlier job {name} with --reuse has a result"
+        return f"no earlier job {name} has succeeded with the same argument or index"
 
     async def _name_of(self, index: int) -> str:
         argument = (await self._given.identity_of(index))[0] if self._job.spec.kind == "command" else None

@@ -29,6 +29,7 @@ class TaskResult(Struct, array_like=True, omit_defaults=True, gc=False):
     started_at: float | None = None
     finished_at: float | None = None
     values: LastValues = ()
+    reused_from: str = ""
 
     def __post_init__(self) -> None:
         if self.old_values:
@@ -59,6 +60,8 @@ def _task_result(state: ClusterState | None, job: Job, index: int, *, is_long: b
     if not is_long:
         return result
     result.values = task_values(state, job, index)
+    if origin := job.origin_of(index):
+        result.reused_from = f"{origin[0]}.{origin[1]}"
     if state is not None and (attempt := job.running.get(index)):
         if result.state == "running" and state.hosts[attempt.host].suspends(restartable=job.spec.restartable):
             result.state = "suspended"

@@ -19,6 +19,7 @@ const ROUTES = [
   route(/^\/jobs\/compare$/, "compare"),
   route(/^\/jobs\/(\d+|last)$/, "job", (id) => [`/v1/jobs/${id}`]),
   route(/^\/jobs\/(\d+|last)\/why$/, "why"),
+  route(/^\/jobs\/(\d+|last)\/graph$/, "graph"),
   route(/^\/tasks\/(\d+\.\d+)$/, "task"),
   route(/^\/origin$/, "origin"),
   route(/^\/queue$/, "queue"),

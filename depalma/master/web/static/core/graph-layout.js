@@ -2,7 +2,7 @@
 
 import { sum } from "./format.js";
 
-export const NODE = { width: 198, height: 54 };
+export const NODE = { width: 198, height: 66 };
 const GAP = { x: 44, y: 14 };
 
 /**

@@ -79,7 +79,7 @@ export function Charts({ tasks, styleOf, noteOf, lit, children }) {
   return html`
     <div class="row apart chart-tools">
       ${axes.length > 1 && html`<${Choice} name="axis" label="Axis" options=${options} value=${axis} resets=${[]} />`}
-      ${lines.some(({ look }) => look === GREY) && html`<small>Grey lines are tasks on other pages of the table.</small>`}
+      ${lines.some(({ look }) => look === GREY) && html`<small>Only the first ten rows of the table have a colour.</small>`}
       ${lines.some(({ dashed }) => dashed) && html`<small>A dashed line is an attempt before a restart.</small>`}
     </div>
     <div class="curves">

@@ -14,8 +14,8 @@ import { doneTasks, FINAL, Meter, remaining } from "./state.js";
 
 const MAX_LINKS = 20;
 
-const graphFact = ({ name, step, parameters, first_job: graph }) => html`
-  <a href=${href("/jobs", { graph, archive: 1, sort: "id" })}>${name || `Of job ${graph}`}</a>, step ${step}
+const graphFact = (id, { name, step, parameters, first_job: graph }) => html`
+  <a href=${href(`/jobs/${id}/graph`)}>${name || `Of job ${graph}`}</a>, step ${step}
   ${tags(Object.entries(parameters).map((pair) => pair.join("=")))}
 `;
 
@@ -120,7 +120,7 @@ export function Details({ job }) {
     "Run time": job.started_at && runTime(job),
     "Exit code": FINAL.includes(job.state) && job.exit_code?.toString(),
     Needs: jobLinks(job.after ?? []),
-    Graph: job.graph && graphFact(job.graph),
+    Graph: job.graph && graphFact(job.id, job.graph),
     "Needed by": jobLinks((job.dependents ?? []).map((id) => ({ job: id }))),
     Parent: job.parent && html`<a href=${href(`/tasks/${job.parent}`)}>Task ${job.parent}</a>`,
     "Nested jobs": jobLinks((job.children ?? []).map((id) => ({ job: id }))),

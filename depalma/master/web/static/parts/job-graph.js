@@ -8,9 +8,10 @@ import { href } from "../core/router.js";
 import { Icon } from "./icon.js";
 import { jobTitle } from "./job-columns.js";
 import { Card, loaded } from "./layout.js";
-import { doneTasks, iconOf, shownState, toneOf, wordOf } from "./state.js";
+import { doneTasks, iconOf, shownJobState, toneOf, wordOf } from "./state.js";
 
 export const CONDITIONS = { ok: "to succeed", fail: "to fail", any: "to end" };
+export const graphTitle = ({ name, first_job: job }) => (name ? `Graph ${name}` : `Graph of job ${job}`);
 const pixels = (lengths) => Object.fromEntries(Object.entries(lengths).map(([name, length]) => [name, `${length}px`]));
 
 export function Picture({ jobs, edges, current }) {
@@ -32,7 +33,7 @@ export function Picture({ jobs, edges, current }) {
     return html`<path d=${lines[index]} class="${when} ${lit ? "lit" : ""}" />`;
   };
   const node = (job) => {
-    const state = shownState(job);
+    const state = shownJobState(job);
     const waits = edges
       .filter(({ target }) => target === job.id)
       .map(({ source, when }) => `It needs job ${source} ${CONDITIONS[when]}.`);
@@ -55,6 +56,7 @@ export function Picture({ jobs, edges, current }) {
           ${`${job.id} · ${capital(wordOf(state))}`}
           ${job.tasks.total > 1 && ` · ${number(doneTasks(job.tasks))}/${number(job.tasks.total)}`}
         </small>
+        ${state !== "reused" && job.tasks.reused > 0 && html`<small>${number(job.tasks.reused)} reused</small>`}
       </a>
     `;
   };
@@ -80,5 +82,6 @@ export function JobGraph({ job }) {
       ${notes.length > 0 && html`<p class="note">${notes.join(" ")}</p>`}
     `;
   };
-  return html`<${Card} title="Graph">${loaded(useView(`/v1/jobs/${job.id}/graph`), show)}<//>`;
+  const whole = job.graph && html`<a class="button" href=${href(`/jobs/${job.id}/graph`)}>All steps and samples</a>`;
+  return html`<${Card} title="Graph" tools=${whole}>${loaded(useView(`/v1/jobs/${job.id}/graph`), show)}<//>`;
 }

@@ -3,12 +3,12 @@
 import { capital, count as countOf, duration, number, time } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
-import { href, navigate } from "../core/router.js";
+import { address, href, navigate } from "../core/router.js";
 import { ctl, flags } from "../core/text.js";
 import { elapsed, useNow } from "./job-columns.js";
 import { Card, Empty, hostLink, loaded, taskLink, when } from "./layout.js";
 import { StateMap } from "./map.js";
-import { COUNTED, Counts, FAILED, RUNNING, State, statesOf, toneOf, wordOf } from "./state.js";
+import { COUNTED, Counts, FAILED, RUNNING, State, statesOf, toneOf, WAITING, wordOf } from "./state.js";
 import { Choice, Onward, Table } from "./table.js";
 
 // A square of several tasks looks like the first of these that it has: one failure in a million must be seen.
@@ -58,7 +58,7 @@ const taskName = (task) => [taskLink(task.id), task.array_index != null && ` (in
 /** The columns that tables of tasks choose from. */
 export const TASK = {
   name: { title: "Task", cell: taskName },
-  state: { title: "State", cell: (task) => html`<${State} state=${task.state} />` },
+  state: { title: "State", cell: (task) => html`<${State} state=${task.reused_from ? "reused" : task.state} />` },
   host: { title: "Host", cell: (task) => (task.reused_from ? html`<p>reused ${taskLink(task.reused_from)}</p>` : hostLink(task.host)) },
   attempts: { title: "Attempts", class: "figure minor muted", cell: (task) => task.attempt },
   started: { title: "Started", class: "figure minor muted", cell: (task) => when(task.started_at) },
@@ -77,12 +77,23 @@ function TaskTable({ columns: [name, ...others], rows, ...table }) {
   return html`<${Table} ...${table} columns=${columns} rows=${rows} rowKey="id" stacked=${longest > 0} />`;
 }
 
-const STATES = [
-  ["", "All"],
-  [RUNNING.join(), "Running"],
-  [FAILED.join(), "Failed"],
-  ["succeeded", "Succeeded"],
-];
+/**
+ * Filters by the kinds of states. With the `counts` of the tasks, the rare kinds are offered only if a task has them.
+ * `tellsReused` divides the tasks that have succeeded.
+ */
+export function StateChoice({ counts, tellsReused }) {
+  const rare = statesOf("withdrawn", "cut_short").filter((state) => !counts || counts[state] || address.value.query.state === state);
+  const single = (state) => [state, capital(wordOf(state))];
+  const options = [
+    ["", "All"],
+    [WAITING.join(), "Waiting"],
+    [RUNNING.join(), "Running"],
+    [FAILED.join(), "Failed"],
+    ...(tellsReused ? ["ran", "reused"] : statesOf("success")).map(single),
+    ...rare.map(single),
+  ];
+  return html`<${Choice} name="state" label="State" options=${options} resets=${["after", "offset"]} />`;
+}
 
 export function TaskList({ job, query }) {
   const after = query.after ?? (query.first > 0 ? query.first - 1 : null);
@@ -91,9 +102,7 @@ export function TaskList({ job, query }) {
     <${TaskTable} label="Task list" columns=${Object.values(TASK)} rows=${tasks} empty="No such tasks." />
     <${Onward} name="after" next=${more ? tasks.at(-1)?.index : null} />
   `;
-  const cutShort = statesOf("cut_short").filter((state) => job.tasks[state]);
-  const options = [...STATES, ...cutShort.map((state) => [state, capital(wordOf(state))])];
-  const states = html`<${Choice} name="state" label="State" options=${options} resets=${["after"]} />`;
+  const states = html`<${StateChoice} counts=${job.tasks} />`;
   const command = ctl("show", job.id, flags({ tasks: query.state?.split(",")[0] }));
   return html`<${Card} title="Task list" tools=${states} command=${command}>${loaded(view, show)}<//>`;
 }

@@ -9,6 +9,8 @@ import { Icon } from "./icon.js";
 const LOOKS = {
   ...Object.fromEntries(Object.entries(STATES).map(([state, { tone, icon }]) => [state, [tone, icon]])),
   cannot_start: ["bad", "stop"],
+  ran: ["good", "check"],
+  reused: ["good", "copy"],
   mostly_good: ["warn", "check"],
   up: ["good", "check"],
   working: ["busy", "play"],
@@ -57,6 +59,10 @@ export const State = ({ state, children }) => html`
 `;
 
 export const shownState = (job) => (job.never_starts && job.state === "queued" ? "cannot_start" : job.state);
+
+/** Where steps are compared, a job of which no task had to run says so. */
+export const shownJobState = (job) =>
+  job.state === "succeeded" && job.tasks.reused > 0 && job.tasks.reused === job.tasks.total ? "reused" : shownState(job);
 
 /** A host is suspect when it is silent, and when it fails a check of its health: users need to know which. */
 export const HostState = ({ host: { state, failed_check } }) =>

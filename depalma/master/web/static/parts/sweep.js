@@ -7,14 +7,12 @@ import { useView } from "../core/live.js";
 import { setQuery } from "../core/router.js";
 import { ctl, flags } from "../core/text.js";
 import { AXIS_NAMES, Charts, jobOf, named, useCurves } from "./curves.js";
-import { TASK } from "./job-tasks.js";
+import { StateChoice, TASK } from "./job-tasks.js";
 import { Card, loaded, Notes } from "./layout.js";
 import { GREY, LOOKS, Swatch } from "./plot.js";
-import { COUNTED, Counts, FINAL, Reported } from "./state.js";
-import { offsetOf, Pager, Table } from "./table.js";
+import { COUNTED, Counts, FINAL, Reported, statesOf } from "./state.js";
+import { offsetOf, PAGE_ROWS, Pager, Table } from "./table.js";
 
-/** Up to this many tasks are all drawn. The curves of one task can take 100 KB. */
-const DRAWN_TASKS = 50;
 /** This many names get a column and a chart, as the hosts send their curves together. Any other does when it is sorted by. */
 const MAIN_NAMES = 16;
 /** What can stand before a name to sort by, and the order that puts the best first. */
@@ -36,8 +34,8 @@ function ranking(jobs, query) {
 }
 
 /** Returns the page of the table that the address asks for. */
-function usePage(jobs, sort) {
-  const { route, query } = ranking(jobs, { sort, offset: offsetOf(), limit: LOOKS });
+function usePage(jobs, sort, state) {
+  const { route, query } = ranking(jobs, { sort, state, offset: offsetOf(), limit: PAGE_ROWS });
   return useView(route, { ...query, all: 1 });
 }
 
@@ -45,15 +43,14 @@ function usePage(jobs, sort) {
  * Returns the `rows` that are drawn beside those of the table's page, and the tasks that are the `extremes` of a name.
  * Nothing tells whether low or high is good, so of too many tasks both ends are taken.
  */
-function useOtherRows(jobs, sort, total, names) {
-  const isTooMany = total > DRAWN_TASKS;
+function useOtherRows(jobs, sort, state, total, names) {
+  const isTooMany = total > PAGE_ROWS;
   // Without an order, the first job would take all the room.
-  const groups = isTooMany && sort === "index" ? jobs.map((job) => [job]) : [jobs];
-  const limit = Math.ceil(DRAWN_TASKS / groups.length);
-  const first = useAnswers(total > LOOKS ? groups.map((group) => ranking(group, { sort: isTooMany ? sort : null, limit })) : []);
+  const crowded = isTooMany && sort === "index" && jobs.length > 1 ? jobs : [];
+  const first = useAnswers(crowded.map((job) => ranking([job], { state, limit: Math.ceil(PAGE_ROWS / jobs.length) })));
   // The first and the last task of a grid differ in every parameter, so with them each parameter gets its column.
   const endNames = ["index", ...names];
-  const ends = useAnswers(isTooMany ? [ranking(jobs, { ends: endNames.join("="), all: 1 })] : []);
+  const ends = useAnswers(isTooMany ? [ranking(jobs, { ends: endNames.join("="), state, all: 1 })] : []);
   const answers = [...first, ...ends];
   return {
     rows: answers.flatMap(({ data }) => data?.tasks ?? []),
@@ -63,12 +60,13 @@ function useOtherRows(jobs, sort, total, names) {
 }
 
 /** Says how many tasks a chart leaves out. `drawn` is the set of those that have a line in it. */
-function omission(drawn, total, extremes) {
+function omission(drawn, total, extremes, hasSetAside) {
   if (drawn.size >= total) return null;
   const amount = `This shows ${number(drawn.size)} of ${count(total, "task")}`;
-  if (total <= DRAWN_TASKS) return `${amount}. The others have no curve here.`;
+  if (total <= PAGE_ROWS) return `${amount}. The others have no curve here.`;
   if (!extremes.every((task) => drawn.has(task))) return `${amount}. Sort by this number to find the best.`;
-  return `${amount}, with the lowest result (task ${extremes[0]}) and the highest (task ${extremes[1]}).`;
+  const aside = hasSetAside ? " Pruned, failed and cancelled tasks count for that only if no other has a result." : "";
+  return `${amount}, with the lowest result (task ${extremes[0]}) and the highest (task ${extremes[1]}).${aside}`;
 }
 
 function differingParameters(rows) {
@@ -135,7 +133,7 @@ function SortMenu({ names, name, way, children }) {
   `;
 }
 
-function Tasks({ jobs, sort, page: { names: reported, total, tasks, notes = [] } }) {
+function Tasks({ jobs, sort, state, counts, page: { names: reported, total, tasks, notes = [] } }) {
   const [lit, light] = useState(null);
   const sortedBy = sort.replace(/^-/, "");
   const sortedName = reported.includes(sortedBy) ? sortedBy : sortedBy.replace(/^(min|max):/, "");
@@ -143,13 +141,13 @@ function Tasks({ jobs, sort, page: { names: reported, total, tasks, notes = [] }
   const further = scores.indexOf(sortedName) >= MAIN_NAMES ? sortedName : null;
   const charted = further ? [further] : scores.slice(0, MAIN_NAMES);
   const names = [...(sortedBy === sortedName ? [] : [sortedBy]), ...charted, ...axes];
-  const others = useOtherRows(jobs, sort, total, charted);
+  const others = useOtherRows(jobs, sort, state, total, charted);
   const rows = tasks.map((row) => ({ ...row, id: row.task }));
   const drawn = new Map([...others.rows, ...rows].map((row) => [row.task, row]));
   const curves = useCurves([...drawn.values()], further);
   const parameters = differingParameters([...drawn.values()]);
   // The colour does not follow the row's place, because a task should keep it when it overtakes another.
-  const byIndex = rows.toSorted((one, other) => one.index - other.index).map(({ task }) => task);
+  const byIndex = rows.slice(0, LOOKS).toSorted((one, other) => one.index - other.index).map(({ task }) => task);
   const lookOf = (task) => {
     if (jobs.length > 1) return lookOfJob(jobs, jobOf(task));
     return byIndex.includes(task) ? byIndex.indexOf(task) : GREY;
@@ -158,6 +156,7 @@ function Tasks({ jobs, sort, page: { names: reported, total, tasks, notes = [] }
     const row = drawn.get(task);
     return { look: lookOf(task), about: parameterText(row, parameters), hasFailed: row.state === "failed" };
   };
+  const hasSetAside = !state && statesOf("cut_short", "failure", "withdrawn").some((one) => counts[one]);
   const onPhone = names.includes(sortedBy) ? sortedBy : names[0];
   const columns = [
     { title: "Task", sort: "index", cell: (row) => html`<${Swatch} look=${lookOf(row.id)} />${TASK.name.cell(row)}` },
@@ -173,8 +172,8 @@ function Tasks({ jobs, sort, page: { names: reported, total, tasks, notes = [] }
     <${Charts}
       tasks=${curves.tasks}
       styleOf=${styleOf}
-      noteOf=${(name, shown) => omission(shown, total, others.extremes(name))}
-      lit=${byIndex.includes(lit) ? lit : null}
+      noteOf=${(name, shown) => omission(shown, total, others.extremes(name), hasSetAside)}
+      lit=${drawn.has(lit) ? lit : null}
     />
     <${Notes} notes=${[...new Set([...notes, ...others.notes, ...curves.notes])]} />
     ${reported.length > 0 &&
@@ -184,10 +183,19 @@ function Tasks({ jobs, sort, page: { names: reported, total, tasks, notes = [] }
         `This shows ${number(charted.length)} of ${count(scores.length, "name")}. Sort by another to see it.`}
       <//>
     `}
+    <div><${StateChoice} counts=${counts} /></div>
     <div class="sweep">
-      <${Table} label="Tasks" columns=${columns} rows=${rows} rowKey="id" sort=${sort} onPoint=${(row) => light(row?.id)} />
+      <${Table}
+        label="Tasks"
+        columns=${columns}
+        rows=${rows}
+        rowKey="id"
+        sort=${sort}
+        onPoint=${(row) => light(row?.id)}
+        empty="No such tasks."
+      />
     </div>
-    <${Pager} total=${total} rows=${LOOKS} />
+    <${Pager} total=${total} />
   `;
 }
 
@@ -196,13 +204,14 @@ export const lookOfJob = (jobs, id) => jobs.findIndex((job) => job.id === id) % 
 
 export function Sweep({ jobs, query }) {
   const sort = query.sort ?? "index";
-  const view = usePage(jobs, sort);
+  const view = usePage(jobs, sort, query.state);
   const tasksThat = (state) => sum(jobs.map(({ tasks }) => tasks[state]));
-  const counts = html`<${Counts} counts=${Object.fromEntries(COUNTED.map((state) => [state, tasksThat(state)]))} />`;
-  const command = ctl("show", jobs.map(({ id }) => id), flags({ sort: query.sort }));
+  const counts = Object.fromEntries(COUNTED.map((state) => [state, tasksThat(state)]));
+  const legend = html`<${Counts} counts=${counts} />`;
+  const command = ctl("show", jobs.map(({ id }) => id), flags({ sort: query.sort, tasks: query.state?.split(",")[0] }));
   return html`
-    <${Card} title=${count(tasksThat("total"), "task")} tools=${counts} command=${command}>
-      ${loaded(view, (page) => html`<${Tasks} jobs=${jobs} sort=${sort} page=${page} />`)}
+    <${Card} title=${count(tasksThat("total"), "task")} tools=${legend} command=${command}>
+      ${loaded(view, (page) => html`<${Tasks} jobs=${jobs} sort=${sort} state=${query.state} counts=${counts} page=${page} />`)}
     <//>
   `;
 }

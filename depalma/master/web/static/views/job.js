@@ -11,7 +11,7 @@ import { removeJob } from "../parts/job-removal.js";
 import { controlJobs, editJob, JOB_CONTROL, retryJobs, setReaders, toggleKeeping } from "../parts/job-actions.js";
 import { jobTitle, reasonOf } from "../parts/job-columns.js";
 import { Asked, Calls, Details, Vitals } from "../parts/job-facts.js";
-import { JobGraph } from "../parts/job-graph.js";
+import { graphTitle, JobGraph } from "../parts/job-graph.js";
 import { Ports } from "../parts/job-ports.js";
 import { FEW_TASKS, TaskList, TaskMap, TaskRows } from "../parts/job-tasks.js";
 import { Card, Command, hostLink, loaded, Notice, Page, taskLink, Warnings } from "../parts/layout.js";
@@ -277,8 +277,9 @@ export default function Job({ id, query, me }) {
     badge: html`<${Badge} job=${job} />`,
     actions: html`<${Actions} job=${job} />`,
   };
+  const above = [["Jobs", "/jobs"], ...(job?.graph ? [[graphTitle(job.graph), `/jobs/${job.id}/graph`]] : [])];
   return html`
-    <${Page} title="Job ${id}" above=${[["Jobs", "/jobs"]]} ...${head}>
+    <${Page} title="Job ${id}" above=${above} ...${head}>
       ${loaded(view, () => html`<${Body} key=${job.id} job=${job} query=${query} me=${me} />`)}
     <//>
   `;
