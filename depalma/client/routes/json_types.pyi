@@ -1004,9 +1004,6 @@ class LimitViewJson(TypedDict, total=False):
     limit: int
     tasks: int
 
-class LinesJson(TypedDict, total=False):
-    lines: list[str]
-
 class LoadFiguresJson(TypedDict, total=False):
     load1: float
     load5: float
@@ -1374,6 +1371,7 @@ class RankedTaskJson(TypedDict, total=False):
     started_at: float | None
     finished_at: float | None
     array_index: int | None
+    reused_from: str
     job: int
     name: str
     archived: bool
@@ -1410,6 +1408,25 @@ class ReuseForecastJson(TypedDict, total=False):
     reused: int
     running: int
     lines: list[str]
+
+class SampleCellJson(TypedDict, total=False):
+    task: str
+    outcome: str
+    reason: str
+
+class SampleRowJson(TypedDict, total=False):
+    sample: str
+    cells: list[SampleCellJson | None]
+
+class SampleTableJson(TypedDict, total=False):
+    steps: list[str]
+    jobs: list[int]
+    total: int
+    rows: list[SampleRowJson]
+
+class SampleTablesJson(TypedDict, total=False):
+    tables: list[SampleTableJson]
+    more: bool
 
 class ScheduleListJson(TypedDict, total=False):
     schedules: list[ScheduleViewJson]
@@ -1665,6 +1682,7 @@ class TaskProgressJson(TypedDict, total=False):
     started_at: float | None
     finished_at: float | None
     array_index: int | None
+    reused_from: str
 
 class TaskViewJson(TypedDict, total=False):
     id: str
