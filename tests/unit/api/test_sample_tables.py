@@ -75,7 +75,7 @@ async def test_steps_with_samples_in_common_share_a_table(bench: Any, jobs: list
         ("state=failed,timed_out", [[], ["b"]], [0, 1]),
         ("state=succeeded", [["a_1"], ["a"]], [1, 1]),
         ("state=reused", [[], []], [0, 0]),
-        ("state=queued&find=_", [["a_2"], []], [1, 0]),
+        ("state=queued&q=_", [["a_2"], []], [1, 0]),
         ("offset=2&limit=1", [[], ["c"]], [2, 3]),
     ],
 )
@@ -100,7 +100,7 @@ async def test_who_may_not_read_the_steps_gets_neither_names_nor_errors(bench: A
 
     assert outcomes(answer) == [{"0": ["ran", "ran", "queued"], "1": ["queued", "failed", "ran"]}]
     assert "secretly" not in json.dumps(answer)
-    assert outcomes(await bench.get(f"{path}?find=a", headers=headers)) == [{}]
+    assert outcomes(await bench.get(f"{path}?q=a", headers=headers)) == [{}]
 
 
 async def test_an_archived_step_keeps_its_column(bench: Any, jobs: list[int]) -> None:

@@ -41,12 +41,12 @@ async def samples(api: Api, request: web.Request, job: Job) -> web.StreamRespons
     """Shows the graph of a job as tables, with a row for each sample and a column for each step.
 
     Steps whose tasks have names in common share a table, and `offset` and `limit` hold for each table. `state` keeps
-    the rows with a task in one of these states, which may also be `ran` and `reused`. `find` keeps those whose sample
+    the rows with a task in one of these states, which may also be `ran` and `reused`. `q` keeps those whose sample
     contains a text. Who may not read a step gets the indices of its tasks instead of their names.
     """
+    page, states, text = page_of(request), states_in(request, OUTCOMES), text_of(request.query, "q")
     if job.spec.graph is None:
         raise Problem("unknown_job", f"job {job.id} is in no graph")
-    page, states, text = page_of(request), states_in(request, OUTCOMES), text_of(request.query, "find")
     jobs, more = await _steps(api, job.spec.graph)
     layout = await _layout(api, request, jobs.values())
     cells, tables = _Cells(api, layout), []
@@ -188,5 +188,5 @@ class _Cells:
 
 ROUTES = (
     Route("GET", "/v1/jobs/{job}/samples", Permission.VIEW, samples, Mode.READ,
-          "Show a job's graph by samples and steps", query=PAGE_QUERY | {"state", "find"}, returns=SampleTables),
+          "Show a job's graph by samples and steps", query=PAGE_QUERY | {"state", "q"}, returns=SampleTables),
 )  # fmt: skip

@@ -72,7 +72,7 @@ function SampleTable({ steps, jobs, total, rows }) {
 }
 
 function Samples({ job, query }) {
-  const filters = { state: query.state, find: useSettled(query.find) };
+  const filters = { state: query.state, q: useSettled(query.q) };
   const view = useView(`/v1/jobs/${job.id}/samples`, { ...filters, offset: offsetOf(), limit: SAMPLE_ROWS });
   const show = ({ tables, more }) => {
     const total = Math.max(0, ...tables.map((table) => table.total));
@@ -83,7 +83,7 @@ function Samples({ job, query }) {
       <${Pager} total=${total} rows=${SAMPLE_ROWS} />
     `;
   };
-  const tools = html`<div class="row"><${Filter} name="find" label="Sample" /><${StateChoice} tellsReused /></div>`;
+  const tools = html`<div class="row"><${Filter} name="q" label="Sample" /><${StateChoice} tellsReused /></div>`;
   const state = flags({ tasks: query.state?.split(",")[0] });
   const command = ctl("show", `graph:${job.graph.first_job}`, "--report", "samples", state);
   return html`<${Card} title="Samples" tools=${tools} command=${command}>${loaded(view, show)}<//>`;
