@@ -50,7 +50,7 @@ def checkpoint() -> None:
 def should_stop() -> bool:
     """Returns whether the task is about to be evicted or to reach its time limit; False outside a task.
 
-    If so, save the checkpoint and exit with 0, or return. That commits the checkpoint, and does not count as success.
+    If so, save the checkpoint and exit with 0, or return. That makes a version of it, and the task runs again.
     """
     return is_in_task() and _warning_of(_own_attempt()).has_come()
 

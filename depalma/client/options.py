@@ -187,7 +187,7 @@ class JobOptions(ChangeOptions, total=False):
     timeout_retries: int
     """Further attempts after a timeout. Default: timeouts count among `retries`."""
     lost_retries: int
-    """Further attempts after the loss of a host. Default: no limit."""
+    """Further attempts after the loss of a host. Default: any number, until 50 quick losses in a row."""
     restartable: bool
     """Whether a task may run again when its host was lost. Default: True."""
 
@@ -224,7 +224,8 @@ class FunctionOptions(JobOptions, total=False):
     """Options of a job of functions, beside those of every job."""
 
     cwd: str | os.PathLike[str]
-    """The directory in which tasks run. `"."` is the caller's. Default: a scratch directory."""
+    """The directory in which tasks run. `"."` is the caller's. Default: a scratch directory; for an executor, the
+    caller's if hosts share it."""
     echo: bool | None
     """Whether what tasks print is shown here. Default: the client's `echo` decides."""
     preload: str | Sequence[str]

@@ -108,8 +108,8 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     heartbeat_s: float = 0.0  #: the interval of agents' heartbeats, from 0.05 to a third of `lease_s`; 0 = a tenth
     #: the election timeout is random between these two rising numbers, from 0.1 to 30. Raise them for slow networks
     election_s: tuple[float, float] = (0.3, 0.6)
-    #: finished jobs stay this long in the masters' memory. Unless the file states this setting, those with outputs, a
-    #: checkpoint or returned values stay while there is room; see docs/operations/storage.md
+    #: finished jobs stay this long in the masters' memory. Those with outputs, a checkpoint or returned values stay
+    #: while there is room, but not if the file states this setting, even as 30; see docs/operations/storage.md
     history_days: float = _UNSTATED_HISTORY_DAYS
     #: and at most this many, besides those with `--keep`; the user who has the most loses first. While no majority of
     #: masters can archive them, up to a fifth more stay
