@@ -133,5 +133,6 @@ nav:
       - outages.md
       - chaos.md
       - scale.md
+      - limits.md
       - adr/README.md
       - source/CONTRIBUTING.md

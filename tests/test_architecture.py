@@ -1,4 +1,4 @@
-"""The rules of the house (docs/architecture.md), read from the syntax trees."""
+"""The rules of the house (depalma/DESIGN.md), read from the syntax trees."""
 
 from __future__ import annotations
 

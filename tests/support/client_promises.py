@@ -1,4 +1,4 @@
-"""Checks the guarantees I1 to I10 (docs/chaos.md) against the clients' recorded history and the final jobs.
+"""Checks the guarantees I1 to I10 (chaos/README.md) against the clients' recorded history and the final jobs.
 
 Each check returns a list of violations in words.
 """

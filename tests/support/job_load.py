@@ -110,7 +110,7 @@ class JobLoad:
         return f"job-{self._names}"
 
     def judge(self) -> None:
-        """Raise Violation if a guarantee does not hold (I1 to I10, docs/chaos.md)."""
+        """Raise Violation if a guarantee does not hold (I1 to I10, chaos/README.md)."""
         digests = set()
         for node in self.cluster.nodes.values():
             assert node.machine is not None
