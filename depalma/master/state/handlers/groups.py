@@ -6,14 +6,13 @@ host is in: it waits, and `why -v` says so. When one of the hosts of a command i
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.commands import AddToGroup, Applied, LogCommandRejected, RemoveGroup, SetGroup
 from depalma.master.state.handlers.host_lifecycle import groups_problem, unknown_host
 from depalma.master.state.handlers.table import handler
 from depalma.master.state.handlers.validation import bad_field, name_problem
-from depalma.master.state.hosts import Host
 
 _NAMED_JOBS = 5
 
@@ -21,26 +20,26 @@ _NAMED_JOBS = 5
 @handler
 def set_group(state: ClusterState, command: SetGroup) -> Applied | LogCommandRejected:
     """Makes these hosts the only members of the group. Answers Applied(number of hosts that changed)."""
-    if known := state.dedup.find("set_group", command.request):
-        return Applied(known.value, state.version)
-    wanted = set(command.hosts)
-    return _group_problem(state, command) or _change(state, command, "set_group", lambda host: host.name in wanted)
+    return _change(state, command, "set_group")
 
 
 @handler
 def add_to_group(state: ClusterState, command: AddToGroup) -> Applied | LogCommandRejected:
     """Adds these hosts to the group. Answers Applied(number of hosts that changed)."""
-    if known := state.dedup.find("add_to_group", command.request):
-        return Applied(known.value, state.version)
-    wanted = {*command.hosts, *members(state, command.group)}
-    return _group_problem(state, command) or _change(state, command, "add_to_group", lambda host: host.name in wanted)
+    return _change(state, command, "add_to_group")
 
 
 @handler
 def remove_group(state: ClusterState, command: RemoveGroup) -> Applied | LogCommandRejected:
     """Removes these hosts from the group, or all if none is named. Answers Applied(number of hosts that changed)."""
-    if known := state.dedup.find("remove_group", command.request):
-        return Applied(known.value, state.version)
+    return _change(state, command, "remove_group")
+
+
+def members_after(state: ClusterState, command: SetGroup | AddToGroup | RemoveGroup) -> set[str] | LogCommandRejected:
+    """Returns the hosts that a log command leaves in its group, or its refusal."""
+    if not isinstance(command, RemoveGroup):
+        staying = members(state, command.group) if isinstance(command, AddToGroup) else []
+        return _group_problem(state, command) or {*command.hosts, *staying}
     group = command.group
     there = set(members(state, group))
     if not there:
@@ -48,14 +47,14 @@ def remove_group(state: ClusterState, command: RemoveGroup) -> Applied | LogComm
     if strangers := [name for name in command.hosts if name not in there]:
         return unknown_host(strangers[0]) if strangers[0] not in state.hosts else _not_in(strangers[0], group)
     left = there - set(command.hosts) if command.hosts else set()
-    jobs = _waiting_for(state, group) if not left and not command.force else []
+    jobs = waiting_for(state, group) if not left and not command.force else []
     if jobs:
         more = f" and {len(jobs) - _NAMED_JOBS} more" if len(jobs) > _NAMED_JOBS else ""
         named = ", ".join(map(str, jobs[:_NAMED_JOBS])) + more
         return LogCommandRejected(
             "group_in_use", f"no host would be left in group {group}, which queued jobs name: {named}"
         )
-    return _change(state, command, "remove_group", lambda host: host.name in left)
+    return left
 
 
 def members(state: ClusterState, group: str) -> list[str]:
@@ -79,13 +78,18 @@ def _group_problem(state: ClusterState, command: SetGroup | AddToGroup) -> LogCo
 
 
 def _change(
-    state: ClusterState, command: SetGroup | AddToGroup | RemoveGroup, kind: str, wanted: Callable[[Host], bool]
-) -> Applied:
-    """Makes the `wanted` hosts the group's members, and caches the number of changed hosts as the request's answer."""
+    state: ClusterState, command: SetGroup | AddToGroup | RemoveGroup, kind: str
+) -> Applied | LogCommandRejected:
+    """Gives the group its new members, and caches the number of changed hosts as the request's answer."""
+    if known := state.dedup.find(kind, command.request):
+        return Applied(known.value, state.version)
+    wanted = members_after(state, command)
+    if isinstance(wanted, LogCommandRejected):
+        return wanted
     group, changed = command.group, 0
     for host in state.hosts.values():
         inside = group in host.groups
-        if wanted(host) != inside:
+        if (host.name in wanted) != inside:
             host.groups = tuple(name for name in host.groups if name != group) if inside else (*host.groups, group)
             state.changes.hosts.add(host.name)
             changed += 1
@@ -102,7 +106,7 @@ def _listed(names: Iterable[str]) -> str:
     return text if len(text) <= 500 else text[:499] + "…"
 
 
-def _waiting_for(state: ClusterState, group: str) -> list[int]:
+def waiting_for(state: ClusterState, group: str) -> list[int]:
     """Returns the jobs that still have tasks for the group: queued ones, or some to come."""
     return [
         job.id

@@ -36,16 +36,8 @@ def add_host(state: ClusterState, command: AddHost) -> Applied | LogCommandRejec
     """Makes a host known; it is `down` until its agent connects."""
     if known := state.dedup.find("add_host", command.request):
         return Applied(known.value, state.version)
-    wrong = _host_problem(command)
-    if wrong:
+    if wrong := new_host_problem(state, command):
         return wrong
-    if taken := state.hosts.get(command.name):
-        going = ", which is being removed" if taken.removing else ""
-        return LogCommandRejected("name_taken", f"there is a host {command.name} already{going}")
-    if command.from_file and command.name in state.removed:
-        return LogCommandRejected(
-            "host_removed", f"host {command.name} of the cluster file was removed; host add brings it back"
-        )
     state.note_founding(command.at)
     host = state.hosts[command.name] = Host(
         command.name, command.groups, command.labels, command.priority, command.slots, command.gpus, command.at
@@ -59,10 +51,20 @@ def add_host(state: ClusterState, command: AddHost) -> Applied | LogCommandRejec
     return Applied(None, state.version)
 
 
-def _host_problem(command: AddHost) -> LogCommandRejected | None:
+def new_host_problem(state: ClusterState, command: AddHost) -> LogCommandRejected | None:
+    """Refuses a host with invalid settings, or with a name that is not free."""
     wrong = name_problem("name", command.name) or groups_problem(command.groups)
     wrong = wrong or numbers_problem(command.slots, command.gpus, command.priority)
-    return wrong or labels_problem(command.labels) or resources_problem(command.resources)
+    if wrong := wrong or labels_problem(command.labels) or resources_problem(command.resources):
+        return wrong
+    if taken := state.hosts.get(command.name):
+        going = ", which is being removed" if taken.removing else ""
+        return LogCommandRejected("name_taken", f"there is a host {command.name} already{going}")
+    if command.from_file and command.name in state.removed:
+        return LogCommandRejected(
+            "host_removed", f"host {command.name} of the cluster file was removed; host add brings it back"
+        )
+    return None
 
 
 def groups_problem(groups: tuple[str, ...]) -> LogCommandRejected | None:

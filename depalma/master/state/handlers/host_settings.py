@@ -15,6 +15,7 @@ from depalma.master.state.hosts import Host
 from depalma.model.text.amounts import counted
 
 _MAX_BY = 200
+_ATTRIBUTES = {"slots": "configured_slots"}  #: of a host, where they are not named like its settings
 
 
 @handler
@@ -22,6 +23,20 @@ def set_host(state: ClusterState, command: SetHost) -> Applied | LogCommandRejec
     """Changes groups, labels, priority level, slots or GPUs; effective with the next placement."""
     if known := state.dedup.find("set_host", command.request):
         return Applied(known.value, state.version)
+    changes = changes_of_host(state, command)
+    if isinstance(changes, LogCommandRejected):
+        return changes
+    for field, (_, value) in changes.items():
+        setattr(state.hosts[command.host], _ATTRIBUTES.get(field, field), value)
+    if changes:
+        state.events.add("host.changed", command.at, host=command.host, detail={"fields": ",".join(changes)})
+        state.changes.hosts.add(command.host)
+    state.dedup.keep("set_host", command.request, None, command.at)
+    return Applied(None, state.version)
+
+
+def changes_of_host(state: ClusterState, command: SetHost) -> dict[str, tuple[object, object]] | LogCommandRejected:
+    """Returns the present and the new value of each setting that a log command changes, or its refusal."""
     host = host_that_stays(state, command.host)
     if isinstance(host, LogCommandRejected):
         return host
@@ -31,29 +46,15 @@ def set_host(state: ClusterState, command: SetHost) -> Applied | LogCommandRejec
     resources = {name: number for name, number in {**host.resources, **command.resources}.items() if number}
     if wrong := wrong or resources_problem(command.resources) or resources_problem(resources):
         return wrong
-    changed = _change(host, command, labels, resources)
-    if changed:
-        state.events.add("host.changed", command.at, host=host.name, detail={"fields": ",".join(changed)})
-        state.changes.hosts.add(host.name)
-    state.dedup.keep("set_host", command.request, None, command.at)
-    return Applied(None, state.version)
-
-
-def _change(host: Host, command: SetHost, labels: dict[str, str], resources: dict[str, int]) -> list[str]:
-    """Applies the given settings to the host, and returns the names of the fields that have changed."""
-    changed = []
-    for field, name, value in (
-        ("groups", "groups", command.groups),
-        ("labels", "labels", labels),
-        ("priority", "priority", command.priority),
-        ("slots", "configured_slots", command.slots),
-        ("gpus", "gpus", command.gpus),
-        ("resources", "resources", resources),
-    ):
-        if value is not None and value != getattr(host, name):
-            setattr(host, name, value)
-            changed.append(field)
-    return changed
+    settings = {
+        "groups": (host.groups, command.groups),
+        "labels": (host.labels, labels),
+        "priority": (host.priority, command.priority),
+        "slots": (host.configured_slots, command.slots),
+        "gpus": (host.gpus, command.gpus),
+        "resources": (host.resources, resources),
+    }
+    return {field: (old, new) for field, (old, new) in settings.items() if new is not None and new != old}
 
 
 @handler

@@ -25,21 +25,33 @@ def invite_host(state: ClusterState, command: InviteHost) -> Applied | LogComman
     """Lets one machine join as this host, once, until it expires. Answers Applied(None)."""
     if known := state.dedup.find("invite_host", command.request):
         return Applied(known.value, state.version)
-    wrong = bad_digest("secret_hash", command.secret_hash) or name_problem("host", command.host)
-    wrong = wrong or range_problem("expires_at", command.expires_at, command.at, command.at + MAX_VALID_S)
-    if wrong := wrong or (bad_field("by", command.by, "at most 200 characters") if len(command.by) > _MAX_BY else None):
+    if wrong := invitation_problem(state, command):
         return wrong
-    kept = {key: each for key, each in state.invitations.items() if each.expires_at > command.at}
-    if command.secret_hash in kept:
-        return LogCommandRejected("name_taken", "there is an invitation with this secret already")
-    if len(kept) >= MAX_OPEN:
-        return LogCommandRejected("too_many", f"{MAX_OPEN} invitations have not expired; wait for one to do so")
+    kept = _unexpired(state, command.at)
     kept[command.secret_hash] = Invitation(command.secret_hash, command.host, command.expires_at, command.by)
     state.invitations = kept
     detail: Detail = {"by": command.by, "expires_at": command.expires_at}
     state.events.add("host.invited", command.at, host=command.host, detail=detail)
     state.dedup.keep("invite_host", command.request, None, command.at)
     return Applied(None, state.version)
+
+
+def invitation_problem(state: ClusterState, command: InviteHost) -> LogCommandRejected | None:
+    """Refuses an invitation that is invalid, is there already, or is one too many."""
+    wrong = bad_digest("secret_hash", command.secret_hash) or name_problem("host", command.host)
+    wrong = wrong or range_problem("expires_at", command.expires_at, command.at, command.at + MAX_VALID_S)
+    if wrong := wrong or (bad_field("by", command.by, "at most 200 characters") if len(command.by) > _MAX_BY else None):
+        return wrong
+    kept = _unexpired(state, command.at)
+    if command.secret_hash in kept:
+        return LogCommandRejected("name_taken", "there is an invitation with this secret already")
+    if len(kept) >= MAX_OPEN:
+        return LogCommandRejected("too_many", f"{MAX_OPEN} invitations have not expired; wait for one to do so")
+    return None
+
+
+def _unexpired(state: ClusterState, at: float) -> dict[str, Invitation]:
+    return {key: each for key, each in state.invitations.items() if each.expires_at > at}
 
 
 @handler
@@ -77,10 +89,8 @@ def revoke_host(state: ClusterState, command: RevokeHost) -> Applied | LogComman
     if known := state.dedup.find("revoke_host", command.request):
         return Applied(known.value, state.version)
     name, token, before = command.host, command.token_hash, state.revocations
-    if wrong := name_problem("host", name) or (bad_digest("token_hash", token) if token else None):
+    if wrong := revocation_problem(state, command):
         return wrong
-    if token in before.tokens:  # the host may have fetched the next one since
-        return LogCommandRejected("wrong_state", "another revocation has just replaced the agents' token; ask again")
     host = state.hosts.get(name)
     key = host.identity.key_hash if host is not None else ""
     state.revocations = Revocations(
@@ -96,3 +106,13 @@ def revoke_host(state: ClusterState, command: RevokeHost) -> Applied | LogComman
         state.settle_host(host, command.at)
     state.dedup.keep("revoke_host", command.request, int(bool(token)), command.at)
     return Applied(int(bool(token)), state.version)
+
+
+def revocation_problem(state: ClusterState, command: RevokeHost) -> LogCommandRejected | None:
+    """Refuses a revocation that is invalid, or names a token that is revoked already."""
+    token = command.token_hash
+    if wrong := name_problem("host", command.host) or (bad_digest("token_hash", token) if token else None):
+        return wrong
+    if token in state.revocations.tokens:  # the host may have fetched the next one since
+        return LogCommandRejected("wrong_state", "another revocation has just replaced the agents' token; ask again")
+    return None

@@ -29,6 +29,21 @@ def set_owner(state: ClusterState, command: SetOwner) -> Applied | LogCommandRej
     """Changes the policy of a host; its agent is told at once."""
     if known := state.dedup.find("set_owner", command.request):
         return Applied(known.value, state.version)
+    wanted = policy_after(state, command)
+    if isinstance(wanted, LogCommandRejected):
+        return wanted
+    host, (policy, named) = state.hosts[command.host], wanted
+    if (policy, named) != (host.owner_policy, host.withheld_cards):
+        host.owner_policy, host.withheld_cards = policy, named
+        state.events.add("host.changed", command.at, host=host.name, detail={"fields": "owner"})
+    host.owner_given = True
+    state.changes.hosts.add(host.name)
+    state.dedup.keep("set_owner", command.request, None, command.at)
+    return Applied(None, state.version)
+
+
+def policy_after(state: ClusterState, command: SetOwner) -> tuple[OwnerPolicy, tuple[str, ...]] | LogCommandRejected:
+    """Returns the policy and the kept cards that a log command gives its host, or its refusal."""
     host = host_that_stays(state, command.host)
     if isinstance(host, LogCommandRejected):
         return host
@@ -44,13 +59,7 @@ def set_owner(state: ClusterState, command: SetOwner) -> Applied | LogCommandRej
         policy = changed(OwnerPolicy() if command.anew else host.owner_policy, changes)
     except BadOwnerPolicy as wrong:
         return bad_field(wrong.field, wrong.given, wrong.allowed)
-    if (policy, named) != (host.owner_policy, host.withheld_cards):
-        host.owner_policy, host.withheld_cards = policy, named
-        state.events.add("host.changed", command.at, host=host.name, detail={"fields": "owner"})
-    host.owner_given = True
-    state.changes.hosts.add(host.name)
-    state.dedup.keep("set_owner", command.request, None, command.at)
-    return Applied(None, state.version)
+    return policy, named
 
 
 @handler

@@ -24,19 +24,11 @@ def set_limit(state: ClusterState, command: SetLimit) -> Steps[Applied | LogComm
     """Sets or removes a concurrency limit. Running tasks stay, even if they exceed it."""
     if known := state.dedup.find("set_limit", command.request):
         return Applied(known.value, state.version)
+    if wrong := limit_problem(state, command):
+        return wrong
     kind, name, limit = command.kind, command.name, command.limit
-    if kind not in KINDS:
-        return bad_field("kind", kind, ", ".join(KINDS))
-    if wrong := _name_problem(name):
-        return wrong
-    if limit is not None and (wrong := range_problem("limit", limit, 0, MAX_TASKS)):
-        return wrong
     limits = state.limits.of_kind(kind)
     before = limits.get(name)
-    if limit is None and before is None:
-        return LogCommandRejected("unknown_limit", f"there is no limit of {kind} {name}")
-    if limit is not None and before is None and len(limits) >= MAX_LIMITS:
-        return bad_field("name", name, f"at most {MAX_LIMITS} limits of a kind")
     if limit is None:
         del limits[name]
     else:
@@ -52,11 +44,54 @@ def set_limit(state: ClusterState, command: SetLimit) -> Steps[Applied | LogComm
     return Applied(None, state.version)
 
 
+def limit_problem(state: ClusterState, command: SetLimit) -> LogCommandRejected | None:
+    """Refuses a limit that is invalid or one too many, and the removal of one that is not there."""
+    kind, name, limit = command.kind, command.name, command.limit
+    if kind not in KINDS:
+        return bad_field("kind", kind, ", ".join(KINDS))
+    if wrong := _name_problem(name):
+        return wrong
+    if limit is not None and (wrong := range_problem("limit", limit, 0, MAX_TASKS)):
+        return wrong
+    limits = state.limits.of_kind(kind)
+    before = limits.get(name)
+    if limit is None and before is None:
+        return LogCommandRejected("unknown_limit", f"there is no limit of {kind} {name}")
+    if limit is not None and before is None and len(limits) >= MAX_LIMITS:
+        return bad_field("name", name, f"at most {MAX_LIMITS} limits of a kind")
+    return None
+
+
 @handler
 def set_quota(state: ClusterState, command: SetQuota) -> Steps[Applied | LogCommandRejected]:
     """Changes, replaces or removes a quota. Running tasks stay, even if they exceed it."""
     if known := state.dedup.find("set_quota", command.request):
         return Applied(known.value, state.version)
+    most = quota_after(state, command)
+    if isinstance(most, LogCommandRejected):
+        return most
+    kind, name = holder = command.kind, command.name
+    quotas = state.quotas
+    if most is None:
+        del quotas.most[holder]
+    else:
+        quotas.most[holder] = dict(sorted(most.items()))
+    on_hosts = {job for host in state.hosts.values() for job in host.by_job}
+    quotas.recount(state.jobs[job] for job in sorted(on_hosts))
+    if kind != "user":
+        # Whether there is a quota says in which job class a job waits; how high it is does not.
+        for job in list(state.jobs.values()):
+            if job.ready and holder in holders_of(job):
+                state.ready.reclassify(job, command.at)
+            yield
+    detail: Detail = {"kind": kind, "name": name, **(most or {"removed": True})}
+    state.events.add("quota.changed", command.at, detail=detail)
+    state.dedup.keep("set_quota", command.request, None, command.at)
+    return Applied(None, state.version)
+
+
+def quota_after(state: ClusterState, command: SetQuota) -> dict[str, float] | LogCommandRejected | None:
+    """Returns the quota that a log command sets, None if it removes one, or its refusal."""
     kind, name, most = command.kind, command.name, command.most
     if kind not in KINDS:
         return bad_field("kind", kind, ", ".join(KINDS))
@@ -76,22 +111,7 @@ def set_quota(state: ClusterState, command: SetQuota) -> Steps[Applied | LogComm
         return LogCommandRejected("unknown_quota", f"there is no quota of {kind} {name}")
     if holder not in quotas.most and len(quotas.most) >= MAX_LIMITS:
         return bad_field("name", name, f"at most {MAX_LIMITS} quotas")
-    if most is None:
-        del quotas.most[holder]
-    else:
-        quotas.most[holder] = dict(sorted(most.items()))
-    on_hosts = {job for host in state.hosts.values() for job in host.by_job}
-    quotas.recount(state.jobs[job] for job in sorted(on_hosts))
-    if kind != "user":
-        # Whether there is a quota says in which job class a job waits; how high it is does not.
-        for job in list(state.jobs.values()):
-            if job.ready and holder in holders_of(job):
-                state.ready.reclassify(job, command.at)
-            yield
-    detail: Detail = {"kind": kind, "name": name, **(most or {"removed": True})}
-    state.events.add("quota.changed", command.at, detail=detail)
-    state.dedup.keep("set_quota", command.request, None, command.at)
-    return Applied(None, state.version)
+    return most
 
 
 def _amounts_problem(most: dict[str, float]) -> LogCommandRejected | None:
@@ -111,10 +131,8 @@ def set_share(state: ClusterState, command: SetShare) -> Applied | LogCommandRej
     """Sets a user's weight in the fair-share order."""
     if known := state.dedup.find("set_share", command.request):
         return Applied(known.value, state.version)
-    if wrong := _name_problem(command.user) or range_problem("weight", command.weight, 1e-3, 1e6):
+    if wrong := share_problem(state, command):
         return wrong
-    if command.user not in state.shares.by_user and len(state.shares.by_user) >= MAX_SHARES:
-        return bad_field("user", command.user, f"at most {MAX_SHARES} users")
     usage = state.shares.usage(command.user)
     state.shares.accrue(usage, command.at)
     usage.weight = command.weight
@@ -124,15 +142,22 @@ def set_share(state: ClusterState, command: SetShare) -> Applied | LogCommandRej
     return Applied(None, state.version)
 
 
+def share_problem(state: ClusterState, command: SetShare) -> LogCommandRejected | None:
+    """Refuses a weight that is out of range, or for one user too many."""
+    if wrong := _name_problem(command.user) or range_problem("weight", command.weight, 1e-3, 1e6):
+        return wrong
+    if command.user not in state.shares.by_user and len(state.shares.by_user) >= MAX_SHARES:
+        return bad_field("user", command.user, f"at most {MAX_SHARES} users")
+    return None
+
+
 @handler
 def set_order(state: ClusterState, command: SetSchedulingPolicy) -> Applied | LogCommandRejected:
     """Changes how fast usage is forgotten, and after how long a priority that gets nothing gets a task."""
     if known := state.dedup.find("set_order", command.request):
         return Applied(known.value, state.version)
     half_life_s, age_s = command.half_life_s, command.age_s
-    if half_life_s is not None and (wrong := range_problem("half_life_s", half_life_s, 60, 3_660 * 86_400)):
-        return wrong
-    if age_s is not None and age_s != 0 and (wrong := range_problem("age_s", age_s, 1, 3_660 * 86_400)):
+    if wrong := order_problem(command):
         return wrong
     if half_life_s is not None:
         for usage in state.shares.by_user.values():
@@ -144,6 +169,16 @@ def set_order(state: ClusterState, command: SetSchedulingPolicy) -> Applied | Lo
     state.events.add("order.changed", command.at, detail=dict(detail))
     state.dedup.keep("set_order", command.request, None, command.at)
     return Applied(None, state.version)
+
+
+def order_problem(command: SetSchedulingPolicy) -> LogCommandRejected | None:
+    """Refuses times that are out of range."""
+    half_life_s, age_s = command.half_life_s, command.age_s
+    if half_life_s is not None and (wrong := range_problem("half_life_s", half_life_s, 60, 3_660 * 86_400)):
+        return wrong
+    if age_s is not None and age_s != 0 and (wrong := range_problem("age_s", age_s, 1, 3_660 * 86_400)):
+        return wrong
+    return None
 
 
 def _name_problem(name: str) -> LogCommandRejected | None:

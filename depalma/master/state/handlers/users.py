@@ -66,6 +66,16 @@ def add_user(state: ClusterState, command: AddUser) -> Applied | LogCommandRejec
     """Adds a user with a first token."""
     if known := state.dedup.find("user.add", command.request):
         return Applied(known.value, state.version)
+    if wrong := new_user_problem(state, command):
+        return wrong
+    if not state.users.by_name:
+        cut_earlier_events(state.events)
+    user = User(command.name, command.role, tuple(dict.fromkeys(command.submits_for)), command.at, {})
+    return _give_token(state, "user.add", user, command)
+
+
+def new_user_problem(state: ClusterState, command: AddUser) -> LogCommandRejected | None:
+    """Refuses a user who is invalid, is there already, or is one too many."""
     name = command.name
     wrong = user_name_problem("name", name) or _permissions_problem(state, command.role, command.submits_for)
     if wrong := wrong or _token_problem(state, command):
@@ -75,10 +85,7 @@ def add_user(state: ClusterState, command: AddUser) -> Applied | LogCommandRejec
         return LogCommandRejected("name_taken", f"there is a user {name} already; {advice}")
     if len(state.users.by_name) >= MAX_USERS:
         return LogCommandRejected("too_many", f"there are {MAX_USERS} users, the most that there may be; remove some")
-    if not state.users.by_name:
-        cut_earlier_events(state.events)
-    user = User(name, command.role, tuple(dict.fromkeys(command.submits_for)), command.at, {})
-    return _give_token(state, "user.add", user, command)
+    return None
 
 
 @handler
@@ -86,14 +93,20 @@ def add_token(state: ClusterState, command: AddToken) -> Applied | LogCommandRej
     """Gives a user a further token; an expired one makes room for it if need be."""
     if known := state.dedup.find("user.token", command.request):
         return Applied(known.value, state.version)
-    user = _token_problem(state, command) or find_user(state, command.name)
+    user = user_for_token(state, command)
     if isinstance(user, LogCommandRejected):
         return user
-    if not has_room_for_token(user, command.at):
-        return LogCommandRejected("too_many", f"{user.name} has {MAX_TOKENS} tokens; revoke some first")
     if len(user.tokens) >= MAX_TOKENS:
         state.users.revoke(min(user.tokens.values(), key=lambda token: token.expires_at).id)
     return _give_token(state, "user.token", user, command)
+
+
+def user_for_token(state: ClusterState, command: AddToken) -> User | LogCommandRejected:
+    """Returns the user to whom a log command gives a token, or its refusal."""
+    user = _token_problem(state, command) or find_user(state, command.name)
+    if isinstance(user, User) and not has_room_for_token(user, command.at):
+        return LogCommandRejected("too_many", f"{user.name} has {MAX_TOKENS} tokens; revoke some first")
+    return user
 
 
 def has_room_for_token(user: User, at: float) -> bool:
@@ -130,16 +143,23 @@ def set_user(state: ClusterState, command: SetUser) -> Applied | LogCommandRejec
     """Changes the role of a user, or for whom they submit; it holds for all their tokens at once."""
     if known := state.dedup.find("user.set", command.request):
         return Applied(known.value, state.version)
+    permissions = permissions_after(state, command)
+    if isinstance(permissions, LogCommandRejected):
+        return permissions
+    user = state.users.by_name[command.name]
+    user.role, user.submits_for = permissions
+    state.dedup.keep("user.set", command.request, None, command.at)
+    return Applied(None, state.version)
+
+
+def permissions_after(state: ClusterState, command: SetUser) -> tuple[str, tuple[str, ...]] | LogCommandRejected:
+    """Returns the role that a log command gives a user and for whom they then submit, or its refusal."""
     user = find_user(state, command.name)
     if isinstance(user, LogCommandRejected):
         return user
     role = user.role if command.role is None else command.role
     submits_for = user.submits_for if command.submits_for is None else tuple(dict.fromkeys(command.submits_for))
-    if wrong := _permissions_problem(state, role, submits_for):
-        return wrong
-    user.role, user.submits_for = role, submits_for
-    state.dedup.keep("user.set", command.request, None, command.at)
-    return Applied(None, state.version)
+    return _permissions_problem(state, role, submits_for) or (role, submits_for)
 
 
 @handler
@@ -175,18 +195,25 @@ def revoke_tokens(state: ClusterState, command: RevokeTokens) -> Applied | LogCo
     """Forgets one token of a user, or all."""
     if known := state.dedup.find("user.revoke", command.request):
         return Applied(known.value, state.version)
+    revoked = tokens_to_revoke(state, command)
+    if isinstance(revoked, LogCommandRejected):
+        return revoked
+    for token_id in revoked:
+        state.users.revoke(token_id)
+    numbers = tuple(ascii_int(token_id, 16) for token_id in revoked)
+    state.dedup.keep("user.revoke", command.request, numbers, command.at)
+    return Applied(numbers, state.version)
+
+
+def tokens_to_revoke(state: ClusterState, command: RevokeTokens) -> list[str] | LogCommandRejected:
+    """Returns the ids of the tokens that a log command revokes, or its refusal."""
     user = find_user(state, command.name)
     if isinstance(user, LogCommandRejected):
         return user
     if command.token_id is not None and command.token_id not in user.tokens:
         ids = ", ".join(user.tokens) or "none"
         return LogCommandRejected("unknown_token", f"{user.name} has no token with this id; theirs are: {ids}")
-    revoked = list(user.tokens) if command.token_id is None else [command.token_id]
-    for token_id in revoked:
-        state.users.revoke(token_id)
-    numbers = tuple(ascii_int(token_id, 16) for token_id in revoked)
-    state.dedup.keep("user.revoke", command.request, numbers, command.at)
-    return Applied(numbers, state.version)
+    return list(user.tokens) if command.token_id is None else [command.token_id]
 
 
 @handler
@@ -212,10 +239,15 @@ def set_host_user(state: ClusterState, command: SetHostUser) -> Applied | LogCom
 @handler
 def pause_host(state: ClusterState, command: PauseHost) -> Applied | LogCommandRejected:
     """Pauses a host; its agent is told at once, and ends the pause on time by itself."""
-    wrong = None if command.until is None else range_problem("until", command.until, command.at, LATEST_AT)
+    pause = pause_problem(command) or HostPause(command.at, command.until, command.by)
+    return _set_of_host(state, command, "pause", pause)
+
+
+def pause_problem(command: PauseHost) -> LogCommandRejected | None:
+    """Refuses a pause whose end or name is out of range."""
     if len(command.by) > _MAX_BY:
-        wrong = bad_field("by", command.by, f"at most {_MAX_BY} characters")
-    return _set_of_host(state, command, "pause", wrong or HostPause(command.at, command.until, command.by))
+        return bad_field("by", command.by, f"at most {_MAX_BY} characters")
+    return None if command.until is None else range_problem("until", command.until, command.at, LATEST_AT)
 
 
 @handler
@@ -254,9 +286,7 @@ def add_sign_in(state: ClusterState, command: AddSignIn) -> Applied | LogCommand
     The state lists the sign-ins that hold, not those that have ended. So signing out only ever frees memory, and a
     sign-in that is dropped for any reason is refused.
     """
-    if len(command.login) > _MAX_LOGIN:
-        return bad_field("login", command.login, f"at most {_MAX_LOGIN} characters")
-    if wrong := range_problem("expires_at", command.expires_at, 0.0, LATEST_AT):
+    if wrong := sign_in_problem(command):
         return wrong
     state.sign_ins = {key: one for key, one in state.sign_ins.items() if one.expires_at > command.at}
     siblings = [one for one in state.sign_ins.values() if one.parent == command.parent]
@@ -266,12 +296,27 @@ def add_sign_in(state: ClusterState, command: AddSignIn) -> Applied | LogCommand
     return Applied(None, state.version)
 
 
+def sign_in_problem(command: AddSignIn) -> LogCommandRejected | None:
+    """Refuses a sign-in whose login or end is out of range."""
+    if len(command.login) > _MAX_LOGIN:
+        return bad_field("login", command.login, f"at most {_MAX_LOGIN} characters")
+    return range_problem("expires_at", command.expires_at, 0.0, LATEST_AT)
+
+
 @handler
 def end_sign_in(state: ClusterState, command: EndSignIn) -> Applied | LogCommandRejected:
     """Forgets a sign-in."""
     if known := state.dedup.find("user.sign_out", command.request):
         return Applied(known.value, state.version)
-    if state.sign_ins.pop(command.id, None) is None:
-        return LogCommandRejected("unknown_token", "there is no sign-in with this id; it may have ended already")
+    if wrong := sign_out_problem(state, command):
+        return wrong
+    del state.sign_ins[command.id]
     state.dedup.keep("user.sign_out", command.request, None, command.at)
     return Applied(None, state.version)
+
+
+def sign_out_problem(state: ClusterState, command: EndSignIn) -> LogCommandRejected | None:
+    """Refuses to end a sign-in that is not there."""
+    if command.id in state.sign_ins:
+        return None
+    return LogCommandRejected("unknown_token", "there is no sign-in with this id; it may have ended already")
