@@ -1,35 +1,100 @@
-"""What draining, removing or giving up a host will do to the work on it (see previews.py)."""
+"""What a change of a host or a group will do, above all to the work there (see previews.py)."""
 
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
+
+from msgspec.structs import asdict
 
 from depalma.master.api.previews import digest_of, with_bound
+from depalma.master.api.setting_previews import of_settings, time_text
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.handlers.finishing import runs_again_if_lost, runs_again_if_moved
+from depalma.master.state.handlers.groups import members, waiting_for
 from depalma.master.state.hosts import Host
 from depalma.master.state.jobs import Job
 from depalma.master.state.queue.eligibility import misfit
 from depalma.model.api.previews import Preview
+from depalma.model.machines.owner_policy import OwnerPolicy
 from depalma.model.text.amounts import counted
+from depalma.model.text.id_lists import ids_text
 
 #: Jobs that get a sentence of their own, of each kind.
 _NAMED = 10
 
 
-def of_drain(state: ClusterState, host: Host, deadline_s: float | None) -> Preview:
-    """Returns what a drain does. Only a deadline stops tasks."""
+def of_drain(state: ClusterState, host: Host, deadline_s: float | None, *, keeps: bool, is_heard: bool) -> Preview:
+    """Returns what a drain does. Only a deadline stops tasks. It `keeps` the present deadline, or replaces it."""
     will = [f"{host.name} gets no new tasks until it is undrained."]
-    if deadline_s and host.attempts:
+    present_at = host.drain and host.drain.deadline_at
+    if present_at is not None:
+        fate = "stays" if keeps else "is lifted" if deadline_s is None else "is replaced"
+        will.append(f"Its present deadline {fate}.")
+    if host.attempts and not is_heard:
+        will.append("Its agent does not answer. Unless it comes back, the tasks there are lost, drained or not.")
+    elif host.attempts and deadline_s:
         will.append("Its tasks may finish until the deadline.")
     if deadline_s is not None:
-        return _of_stopping(state, host, runs_again_if_moved, "at the deadline" if deadline_s else "now", will)
-    if host.drain is not None and host.drain.deadline_at is not None:
-        will.append("Its present deadline is lifted.")
+        when = "at the deadline" if deadline_s else "now"
+        return _of_stopping(state, host, runs_again_if_moved, when, will, matters=present_at)
     jobs = {state.jobs[job]: count for job, count in sorted(host.by_job.items())}
-    will += _sentences(jobs, lambda job, count: f"{_tasks_of(job, count)} may finish there.")
-    return Preview(will=will, digest=digest_of(host.added_at))
+    fate = "may finish there" if is_heard else "cannot finish without that agent"
+    will += _sentences(jobs, lambda job, count: f"{_tasks_of(job, count)} {fate}.")
+    return Preview(will=will, digest=digest_of(host.added_at, present_at))
+
+
+def of_pause(state: ClusterState, host: Host, for_s: float | None) -> Preview:
+    """Returns what a pause does. It ends tasks only if it lasts until that step of the owner policy."""
+    policy = host.owner_policy
+    length = "until it is unpaused" if for_s is None else f"for {time_text(for_s)}"
+    will = [f"{host.name} gets no new tasks {length}, and those there give way as its owner policy says."]
+    after_s = policy.requeue_s if policy.warn_s is None else policy.warn_s
+    if after_s is None or (for_s is not None and for_s <= after_s):
+        return Preview(will=will, digest=digest_of(host.added_at))
+    spared = [] if policy.requeue_all else [job for job in host.by_job if not state.jobs[job].spec.restartable]
+    return _of_stopping(state, host, runs_again_if_moved, f"after {time_text(after_s)}", will, spared=spared)
+
+
+def of_return(host: Host, what: str, *, is_under_way: bool) -> Preview:
+    """Returns what ending the "drain" or the "pause" of a host does."""
+    digest = digest_of(host.added_at, is_under_way)
+    if not is_under_way:
+        return Preview(will_not=[f"There is no {what} of {host.name} that the masters could end."], digest=digest)
+    return Preview(will=[f"The {what} of {host.name} ends. It takes tasks again when it is up."], digest=digest)
+
+
+def of_owner_policy(host: Host, policy: OwnerPolicy, kept_cards: tuple[str, ...]) -> Preview:
+    """Returns what another owner policy changes."""
+    values = {field: (getattr(host.owner_policy, field), new) for field, new in asdict(policy).items()}
+    values["keep_gpus"] = host.withheld_cards, kept_cards
+    then = ["This holds at once, also for the tasks that run there."]
+    return of_settings(f"host {host.name}", values, host.added_at, then=then)
+
+
+def of_group(state: ClusterState, group: str, after: set[str]) -> Preview:
+    """Returns who joins and who leaves a group, and which jobs it leaves without a host."""
+    before = set(members(state, group))
+    digest = digest_of(before, after)
+    if before == after:
+        return Preview(will_not=[f"The group {group} has these hosts already."], digest=digest)
+    moves = {"gains": sorted(after - before), "loses": sorted(before - after)}
+    will = [f"The group {group} {verb} {_first(names)}." for verb, names in moves.items() if names]
+    jobs = [] if after else waiting_for(state, group)
+    will += [f"Jobs that name it wait until it has a host again (ids: {ids_text(jobs)})."] * bool(jobs)
+    return Preview(will=will, jobs=jobs, digest=with_bound(digest, jobs))
+
+
+def of_revocation(state: ClusterState, name: str, left_behind: Sequence[str] | None) -> Preview:
+    """Returns what revoking a host does. `left_behind` is None if the agents' common token stays."""
+    will = ["The agents' common token is replaced."] * (left_behind is not None)
+    loses = [f"The credentials and invitations of {name} never work again."]
+    if left_behind:
+        loses.append(f"Hosts that cannot fetch the new token are locked out too: {_first(left_behind)}.")
+    host = state.hosts.get(name)
+    if host is None:
+        return Preview(will=will, loses=loses, digest=digest_of(will, loses))
+    return _of_stopping(state, host, runs_again_if_lost, "now", [f"{name} leaves the cluster.", *will], loses, will)
 
 
 def of_removal(state: ClusterState, host: Host, lost_data: Sequence[str]) -> Preview:
@@ -51,17 +116,19 @@ def _of_stopping(
     when: str,
     will: list[str],
     lost_data: Sequence[str] = (),
+    matters: object = None,
+    spared: Collection[int] = (),
 ) -> Preview:
-    """Returns the preview of an action that ends all attempts on a host.
+    """Returns the preview of an action that ends the attempts on a host, except those of the `spared` jobs.
 
-    The digest covers the jobs that end as lost. Of those that run again it covers only the users, since jobs may come
-    and go faster than anybody reads.
+    The digest covers `matters`, and the jobs that end as lost. Of those that run again it covers only the users, since
+    jobs may come and go faster than anybody reads.
     """
     moved: dict[Job, int] = {}
     lost: dict[Job, int] = {}
     for job_id, index, _ in sorted(host.attempts):
         job = state.jobs[job_id]
-        if not job.is_cancelled(index):
+        if not job.is_cancelled(index) and job_id not in spared:
             fate = moved if runs_again(job, index) else lost
             fate[job] = fate.get(job, 0) + 1
 
@@ -74,8 +141,7 @@ def _of_stopping(
     def loss(job: Job, count: int) -> str:
         why = "has no retries left for lost tasks" if job.spec.restartable else "is not restartable"
         waiters = [_named(state.jobs[each]) for each in sorted(state.dependents.waiters_of(job.id))]
-        more = f" and {len(waiters) - _NAMED} more" * (len(waiters) > _NAMED)
-        waiting = f" Waiting for it: {', '.join(waiters[:_NAMED])}{more}." if waiters else ""
+        waiting = f" Waiting for it: {_first(waiters)}." if waiters else ""
         return f"{_tasks_of(job, count)} will be stopped {when} and end as lost, since the job {why}.{waiting}"
 
     resumed = {job: count for job, count in moved.items() if job.spec.checkpoint}
@@ -85,7 +151,7 @@ def _of_stopping(
         will=[*will, *_sentences(resumed, move)],
         loses=[*_sentences(lost, loss), *_sentences(restarted, move), *lost_data],
         jobs=sorted(job.id for job in moved | lost),
-        digest=with_bound(digest_of(host.added_at, [job.id for job in lost], lost_data), users),
+        digest=with_bound(digest_of(host.added_at, [job.id for job in lost], lost_data, matters), users),
     )
 
 
@@ -100,6 +166,11 @@ def _sentences(tasks: dict[Job, int], sentence: Callable[[Job, int], str]) -> li
     """Returns a sentence for each of the first jobs, and one that counts the others."""
     more = [f"Not listed: {counted(len(tasks) - _NAMED, 'more job')} of this kind."] * (len(tasks) > _NAMED)
     return [*(sentence(job, count) for job, count in list(tasks.items())[:_NAMED]), *more]
+
+
+def _first(names: Sequence[str]) -> str:
+    """Returns the first names, and how many more there are."""
+    return ", ".join(names[:_NAMED]) + f" and {len(names) - _NAMED} more" * (len(names) > _NAMED)
 
 
 def _tasks_of(job: Job, count: int) -> str:

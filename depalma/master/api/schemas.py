@@ -237,6 +237,7 @@ class DrainToBegin(Struct, frozen=True, forbid_unknown_fields=True):
     deadline_s: float | None = None  #: from now; then what still runs is moved. None = it may end by itself
     reason: str = ""
     by: str = ""
+    keep_deadline: bool = False  #: in place of `deadline_s`: a drain that is under way keeps the one that it has
 
 
 class PauseToBegin(Struct, frozen=True, forbid_unknown_fields=True):

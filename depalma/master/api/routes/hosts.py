@@ -14,7 +14,7 @@ from depalma.common.event_loop import in_slices
 from depalma.master.api import host_previews
 from depalma.master.api.context import Api, now
 from depalma.master.api.permissions import check_job, manages_host
-from depalma.master.api.previews import PREVIEW_QUERY, ask_first
+from depalma.master.api.previews import PREVIEW_QUERY, ask_first, digest_of, execute_as_shown, refuse_if
 from depalma.master.api.problems import Problem, accepted, bad_field, shown
 from depalma.master.api.request_parsing import (
     BodyDecoder,
@@ -40,6 +40,7 @@ from depalma.master.api.schemas import (
     OwnerChange,
     PauseToBegin,
 )
+from depalma.master.api.setting_previews import of_settings
 from depalma.master.leader.change_notifier import HOSTS
 from depalma.master.state.commands import (
     AddHost,
@@ -58,8 +59,11 @@ from depalma.master.state.commands import (
     UnpauseHost,
 )
 from depalma.master.state.handlers.draining import host_to_drain
-from depalma.master.state.handlers.groups import members
-from depalma.master.state.handlers.host_settings import host_to_remove
+from depalma.master.state.handlers.groups import members, members_after
+from depalma.master.state.handlers.host_lifecycle import new_host_problem
+from depalma.master.state.handlers.host_settings import changes_of_host, host_that_stays, host_to_remove
+from depalma.master.state.handlers.owners import policy_after
+from depalma.master.state.handlers.users import pause_problem
 from depalma.master.state.handlers.validation import range_problem
 from depalma.master.state.hosts import Host
 from depalma.master.state.queries.lasting_jobs import all_unstored_files, kept_jobs
@@ -117,7 +121,7 @@ def _actions(api: Api, host: Host) -> tuple[str, ...]:
         "drain": may_change,  # again, to change the deadline
         "undrain": may_change and host.drain is not None,
         "pause": may_change,
-        "unpause": may_change and host.pause is not None and not host.pause.is_over(now()),
+        "unpause": may_change and _is_paused(host),
         "owner": may_change,
         "lost": is_admin and _is_silent(api, host),
         "remove": is_admin and not host.removing,
@@ -264,12 +268,16 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
     """Adds a host; its agent may connect before or after."""
     wanted: HostToAdd = await api.parsed(request, _ADD)
     _check_labels(wanted.labels)
-    applied = await api.execute(
-        AddHost(
-            idempotency_key(request), wanted.name, wanted.groups, wanted.labels, wanted.priority, wanted.slots,
-            wanted.gpus, now(), from_file=False, resources=wanted.resources,
-        )
+    command = AddHost(
+        idempotency_key(request), wanted.name, wanted.groups, wanted.labels, wanted.priority, wanted.slots,
+        wanted.gpus, now(), from_file=False, resources=wanted.resources,
     )  # fmt: skip
+
+    def preview() -> Preview:
+        refuse_if(new_host_problem(api.state, command))
+        return Preview(will=[f"{wanted.name} is added, and gets tasks once its agent connects."], digest=digest_of())
+
+    applied = await execute_as_shown(api, request, command, preview, "add_host")
     return _host(api, request, wanted.name, applied, status=201, headers={"Location": f"/v1/hosts/{wanted.name}"})
 
 
@@ -283,11 +291,20 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
     if wanted.person:
         known_user(api, wanted.person, "person")  # before anything else is changed
     key, applied = idempotency_key(request), Applied(None, api.state.version)
+    numbers = wanted.priority, wanted.slots, wanted.gpus
+    command = SetHost(key, name, now(), wanted.groups, *numbers, labels, dropped, wanted.resources)
+
+    async def preview() -> Preview:
+        changes, host = accepted(changes_of_host(api.state, command)), api.state.hosts[name]
+        changes["person"] = host.person, host.person if wanted.person is None else wanted.person
+        return of_settings(f"host {name}", changes, host.added_at, then=["Running tasks go on."])
+
+    def is_repeated() -> bool:
+        return any(api.state.dedup.peek(kind, key) for kind in ("set_host", "host.set_person"))
+
+    await ask_first(api, request, preview, is_repeated)
     if wanted.person is None or wanted != HostChange(person=wanted.person):
-        numbers = wanted.priority, wanted.slots, wanted.gpus
-        applied = await api.execute(
-            SetHost(key, name, now(), wanted.groups, *numbers, labels, dropped, wanted.resources)
-        )
+        applied = await api.execute(command)
     if wanted.person is not None and api.state.users.by_name:
         applied = await api.execute(SetHostUser(key, name, wanted.person, now()))
     return _host(api, request, name, applied)
@@ -298,13 +315,21 @@ async def set_owner(api: Api, request: web.Request) -> web.StreamResponse:
     name = request.match_info["host"]
     wanted: OwnerChange = await api.parsed(request, _OWNER)
     changes = {field: value for field, value in msgspec.structs.asdict(wanted).items() if value is not msgspec.UNSET}
-    return _host(api, request, name, await api.execute(SetOwner(idempotency_key(request), name, changes, now())))
+    return await _change_owner(api, request, SetOwner(idempotency_key(request), name, changes, now()))
 
 
 async def reset_owner(api: Api, request: web.Request) -> web.StreamResponse:
     """Removes the owner policy of a host."""
     name = request.match_info["host"]
-    return _host(api, request, name, await api.execute(SetOwner(idempotency_key(request), name, {}, now(), anew=True)))
+    return await _change_owner(api, request, SetOwner(idempotency_key(request), name, {}, now(), anew=True))
+
+
+async def _change_owner(api: Api, request: web.Request, command: SetOwner) -> web.StreamResponse:
+    def preview() -> Preview:
+        policy, kept_cards = accepted(policy_after(api.state, command))
+        return host_previews.of_owner_policy(api.state.hosts[command.host], policy, kept_cards)
+
+    return _host(api, request, command.host, await execute_as_shown(api, request, command, preview, "set_owner"))
 
 
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
@@ -389,19 +414,28 @@ async def drain(api: Api, request: web.Request) -> web.StreamResponse:
     """
     name = request.match_info["host"]
     wanted: DrainToBegin = await api.parsed(request, _DRAIN, optional=True)
-    deadline_at = None
-    if wanted.deadline_s is not None:
-        if wrong := range_problem("deadline_s", wanted.deadline_s, 0, MAX_DEADLINE_S):
-            raise Problem(wrong.code, wrong.message)
-        deadline_at = now() + wanted.deadline_s
+    if wrong := range_problem("deadline_s", wanted.deadline_s or 0, 0, MAX_DEADLINE_S):
+        raise Problem(wrong.code, wrong.message)
+    if wanted.keep_deadline and wanted.deadline_s is not None:
+        raise bad_field("deadline_s", wanted.deadline_s, "none, if the present deadline is kept")
+    deadline_at = None if wanted.deadline_s is None else now() + wanted.deadline_s
     await _look_for_missing_data(api, name)
     awaits_copies = bool(api.services.blobs.copies.drain_obstacle(name))
     command = DrainHost(idempotency_key(request), name, deadline_at, now(), wanted.reason, wanted.by, awaits_copies)
 
+    def kept_deadline_at() -> float | None:
+        present = find_host(api, name).drain if wanted.keep_deadline else None
+        return None if present is None else present.deadline_at
+
     async def preview() -> Preview:
-        return host_previews.of_drain(api.state, accepted(host_to_drain(api.state, command)), wanted.deadline_s)
+        host, kept_at = accepted(host_to_drain(api.state, command)), kept_deadline_at()
+        left_s = wanted.deadline_s if kept_at is None else max(0.0, kept_at - now())
+        is_heard = api.services.sessions.is_heard(name)
+        return host_previews.of_drain(api.state, host, left_s, keeps=wanted.keep_deadline, is_heard=is_heard)
 
     await ask_first(api, request, preview, "drain_host")
+    if wanted.keep_deadline:
+        command = replace(command, deadline_at=kept_deadline_at())
     applied = await api.execute(command)
     if awaits_copies:
         # The copying begins now, and the host's latest blobs are missed if it is lost before the next round of upkeep.
@@ -412,7 +446,13 @@ async def drain(api: Api, request: web.Request) -> web.StreamResponse:
 async def undrain(api: Api, request: web.Request) -> web.StreamResponse:
     """Ends the drain of a host, so that it gets tasks again."""
     name = request.match_info["host"]
-    return _host(api, request, name, await api.execute(UndrainHost(idempotency_key(request), name, now())))
+
+    def preview() -> Preview:
+        host = accepted(host_that_stays(api.state, name))
+        return host_previews.of_return(host, "drain", is_under_way=host.drain is not None)
+
+    command = UndrainHost(idempotency_key(request), name, now())
+    return _host(api, request, name, await execute_as_shown(api, request, command, preview, "undrain_host"))
 
 
 async def declare_lost(api: Api, request: web.Request) -> web.StreamResponse:
@@ -446,13 +486,29 @@ async def pause(api: Api, request: web.Request) -> web.StreamResponse:
         raise Problem(wrong.code, wrong.message)
     at = now()
     until = None if wanted.for_s is None else at + wanted.for_s
-    return _host(api, request, name, await api.execute(PauseHost(idempotency_key(request), name, until, at, wanted.by)))
+    command = PauseHost(idempotency_key(request), name, until, at, wanted.by)
+
+    def preview() -> Preview:
+        host = accepted(pause_problem(command) or host_that_stays(api.state, name))
+        return host_previews.of_pause(api.state, host, wanted.for_s)
+
+    return _host(api, request, name, await execute_as_shown(api, request, command, preview, "host.pause"))
 
 
 async def unpause(api: Api, request: web.Request) -> web.StreamResponse:
     """Ends a pause of a host that was ordered through this API, so that the host may run tasks again."""
     name = request.match_info["host"]
-    return _host(api, request, name, await api.execute(UnpauseHost(idempotency_key(request), name, now())))
+
+    def preview() -> Preview:
+        host = accepted(host_that_stays(api.state, name))
+        return host_previews.of_return(host, "pause", is_under_way=_is_paused(host))
+
+    command = UnpauseHost(idempotency_key(request), name, now())
+    return _host(api, request, name, await execute_as_shown(api, request, command, preview, "host.unpause"))
+
+
+def _is_paused(host: Host) -> bool:
+    return host.pause is not None and not host.pause.is_over(now())
 
 
 def _host(
@@ -479,17 +535,15 @@ async def set_group(api: Api, request: web.Request) -> web.StreamResponse:
     """Sets the hosts of a group."""
     wanted: GroupHosts = await api.parsed(request, _HOSTS)
     name = request.match_info["group"]
-    return _group_changed(
-        api, request, name, await api.execute(SetGroup(idempotency_key(request), name, wanted.hosts, now()))
-    )
+    return await _change_group(api, request, SetGroup(idempotency_key(request), name, wanted.hosts, now()), "set_group")
 
 
 async def add_to_group(api: Api, request: web.Request) -> web.StreamResponse:
     """Adds hosts to a group."""
     wanted: GroupHosts = await api.parsed(request, _HOSTS)
     name = request.match_info["group"]
-    applied = await api.execute(AddToGroup(idempotency_key(request), name, wanted.hosts, now()))
-    return _group_changed(api, request, name, applied)
+    command = AddToGroup(idempotency_key(request), name, wanted.hosts, now())
+    return await _change_group(api, request, command, "add_to_group")
 
 
 async def remove_group(api: Api, request: web.Request) -> web.StreamResponse:
@@ -499,14 +553,21 @@ async def remove_group(api: Api, request: web.Request) -> web.StreamResponse:
     """
     name, listed = request.match_info["group"], request.query.get("hosts")
     hosts = tuple(listed.split(",")) if listed is not None else ()
-    applied = await api.execute(RemoveGroup(idempotency_key(request), name, hosts, query_flag(request, "force"), now()))
-    return _group_changed(api, request, name, applied)
+    command = RemoveGroup(idempotency_key(request), name, hosts, query_flag(request, "force"), now())
+    return await _change_group(api, request, command, "remove_group")
 
 
-def _group_changed(api: Api, request: web.Request, name: str, applied: Applied) -> web.StreamResponse:
-    """Replies with a group's hosts after a log command has changed it, and with how many were added or removed."""
+async def _change_group(
+    api: Api, request: web.Request, command: SetGroup | AddToGroup | RemoveGroup, kind: str
+) -> web.StreamResponse:
+    """Changes a group, and replies with its hosts and with how many were added or removed."""
+
+    def preview() -> Preview:
+        return host_previews.of_group(api.state, command.group, accepted(members_after(api.state, command)))
+
+    applied = await execute_as_shown(api, request, command, preview, kind)
     assert isinstance(applied.value, int)
-    answer = GroupChanged(members(api.state, name), applied.value)
+    answer = GroupChanged(members(api.state, command.group), applied.value)
     return api.reply(request, answer, version=applied.version)
 
 
@@ -525,30 +586,32 @@ ROUTES = (
     Route("GET", "/v1/ps", Permission.OUTPUT, processes, Mode.READ,
           "Show the processes of tasks, as their hosts report them", query=READ_QUERY | {"job", "host"},
           returns=Processes),
-    Route("POST", "/v1/hosts", Permission.ADMIN, add, Mode.WRITE, "Add a host", body=_ADD, returns=HostView,
-          status=201),
+    Route("POST", "/v1/hosts", Permission.ADMIN, add, Mode.WRITE, "Add a host", query=PREVIEW_QUERY, body=_ADD,
+          returns=HostView, status=201),
     Route("PATCH", "/v1/hosts/{host}", Permission.ADMIN, change, Mode.WRITE,
-          "Change groups, labels, priority, slots, GPUs or the user of a host", body=_CHANGE, returns=HostView),
+          "Change groups, labels, priority, slots, GPUs or the user of a host", query=PREVIEW_QUERY, body=_CHANGE,
+          returns=HostView),
     Route("DELETE", "/v1/hosts/{host}", Permission.ADMIN, remove, Mode.WRITE, "Remove a host",
           query=PREVIEW_QUERY | {"force", "by"}, returns=HostRemoval),
     Route("POST", "/v1/hosts/{host}/drain", Permission.HOST, drain, Mode.WRITE, "Stop giving work to a host",
           query=PREVIEW_QUERY, body=_DRAIN, returns=HostView),
     Route("POST", "/v1/hosts/{host}/undrain", Permission.HOST, undrain, Mode.WRITE, "Give a host work again",
-          returns=HostView),
+          query=PREVIEW_QUERY, returns=HostView),
     Route("POST", "/v1/hosts/{host}/lost", Permission.ADMIN, declare_lost, Mode.WRITE,
           "Say that a silent host is off, so that its tasks move at once", query=PREVIEW_QUERY, returns=Empty),
     Route("POST", "/v1/hosts/{host}/pause", Permission.HOST, pause, Mode.WRITE, "Evict the tasks of a host at once",
-          body=_PAUSE, returns=HostView),
+          query=PREVIEW_QUERY, body=_PAUSE, returns=HostView),
     Route("POST", "/v1/hosts/{host}/unpause", Permission.HOST, unpause, Mode.WRITE, "End the pause of a host",
-          returns=HostView),
+          query=PREVIEW_QUERY, returns=HostView),
     Route("PATCH", "/v1/hosts/{host}/owner", Permission.HOST, set_owner, Mode.WRITE,
-          "Change the owner policy of a host", body=_OWNER, returns=HostView),
+          "Change the owner policy of a host", query=PREVIEW_QUERY, body=_OWNER, returns=HostView),
     Route("DELETE", "/v1/hosts/{host}/owner", Permission.HOST, reset_owner, Mode.WRITE,
-          "Remove the owner policy of a host", returns=HostView),
-    Route("PUT", "/v1/groups/{group}", Permission.ADMIN, set_group, Mode.WRITE, "Set the hosts of a group", body=_HOSTS,
-          returns=GroupChanged),
+          "Remove the owner policy of a host", query=PREVIEW_QUERY, returns=HostView),
+    Route("PUT", "/v1/groups/{group}", Permission.ADMIN, set_group, Mode.WRITE, "Set the hosts of a group",
+          query=PREVIEW_QUERY, body=_HOSTS, returns=GroupChanged),
     Route("POST", "/v1/groups/{group}/hosts", Permission.ADMIN, add_to_group, Mode.WRITE, "Add hosts to a group",
-          body=_HOSTS, returns=GroupChanged),
+          query=PREVIEW_QUERY, body=_HOSTS, returns=GroupChanged),
     Route("DELETE", "/v1/groups/{group}", Permission.ADMIN, remove_group, Mode.WRITE,
-          "Remove hosts from a group, or the whole group", query=frozenset({"force", "hosts"}), returns=GroupChanged),
+          "Remove hosts from a group, or the whole group", query=PREVIEW_QUERY | {"force", "hosts"},
+          returns=GroupChanged),
 )  # fmt: skip

@@ -27,13 +27,17 @@ from depalma.common.security.tls_tunnel import MESSAGE_BYTES, TlsTunnel, TunnelF
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import ConfigError, Rejected
 from depalma.master.api.context import Api, now
+from depalma.master.api.previews import PREVIEW_QUERY, digest_of, execute_as_shown, refuse_if
 from depalma.master.api.problems import Problem
 from depalma.master.api.request_parsing import BodyDecoder, idempotency_key, read_body
 from depalma.master.api.route import Mode, Permission, Route
 from depalma.master.api.schemas import InvitationToMake, Invited
+from depalma.master.api.setting_previews import time_text
 from depalma.master.leader.known_masters import known_masters, urls
 from depalma.master.state.commands import InviteHost, JoinHost
 from depalma.master.state.commands.base import Origin
+from depalma.master.state.handlers.joining import invitation_problem
+from depalma.model.api.previews import Preview
 
 log = logging.getLogger(__name__)
 
@@ -53,7 +57,15 @@ async def invite(api: Api, request: web.Request) -> web.StreamResponse:
     bundle = await ca_bundle(api)
     at = now()
     command = InviteHost(idempotency_key(request), wanted.secret_hash, wanted.host, at + wanted.valid_s, at, wanted.by)
-    applied = await api.execute(command)
+
+    def preview() -> Preview:
+        refuse_if(invitation_problem(api.state, command))
+        host = api.state.hosts.get(wanted.host)
+        will = [f"Within {time_text(wanted.valid_s)}, one machine that has the secret may join as {wanted.host}."]
+        will += ["There is a host of this name already."] * (host is not None)
+        return Preview(will=will, digest=digest_of(host and host.added_at))
+
+    applied = await execute_as_shown(api, request, command, preview, "invite_host")
     config = api.services.config
     kept = api.state.invitations.get(wanted.secret_hash)
     return api.reply(
@@ -230,7 +242,7 @@ def _config_for(api: Api, host: str) -> ClusterConfig:
 
 ROUTES = (
     Route("POST", "/v1/invitations", Permission.ADMIN, invite, Mode.WRITE, "Invite a machine to join as a host, once",
-          body=_INVITE, returns=Invited, status=201),
+          query=PREVIEW_QUERY, body=_INVITE, returns=Invited, status=201),
     Route("GET", "/v1/authority", Permission.ANYBODY, authority, Mode.LOCAL,
           "Show the certificates of the cluster's CA (PEM)", media="application/x-pem-file"),
     Route("GET", "/v1/join", Permission.ANYBODY, join, Mode.LEADER, "Join with an invitation (TLS inside a WebSocket)",

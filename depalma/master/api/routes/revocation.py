@@ -9,7 +9,9 @@ from aiohttp import web
 
 from depalma.common.joining import CredentialsAnswer, CredentialsRequest
 from depalma.common.security.tokens import token_hash
+from depalma.master.api import host_previews
 from depalma.master.api.context import Api, now
+from depalma.master.api.previews import PREVIEW_QUERY, execute_as_shown, refuse_if
 from depalma.master.api.problems import Problem, shown
 from depalma.master.api.request_parsing import PUBLIC_BODY_BYTES, BodyDecoder, idempotency_key, query_flag, read_body
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
@@ -18,7 +20,9 @@ from depalma.master.api.routes.master_secrets import certificate_of
 from depalma.master.leader.known_masters import known_masters
 from depalma.master.leader.renamed_hosts import doubled
 from depalma.master.state.commands import RevokeHost
+from depalma.master.state.handlers.joining import revocation_problem
 from depalma.master.state.hosts import Host
+from depalma.model.api.previews import Preview
 from depalma.model.machines.hosts import HostRevoked, TrustView
 
 _CREDENTIALS = BodyDecoder(CredentialsRequest)
@@ -39,12 +43,24 @@ async def revoke(api: Api, request: web.Request) -> web.StreamResponse:
     jobs = sorted(host.by_job) if host is not None else []
     has_own = host is not None and host.identity.joined and not host.from_file
     token = "" if has_own else token_hash(api.authentication.common_token())
-    applied = await api.execute(RevokeHost(idempotency_key(request), name, token, now()))
+    command = RevokeHost(idempotency_key(request), name, token, now())
+
+    def left_behind() -> list[str]:
+        """Returns the other hosts that have the common token, and cannot fetch a new one."""
+        return [
+            each.name for each in _hosts(api) if each.name != name and not (each.identity.joined or _has_key(api, each))
+        ]
+
+    def preview() -> Preview:
+        refuse_if(revocation_problem(state, command))
+        return host_previews.of_revocation(state, name, left_behind() if token else None)
+
+    applied = await execute_as_shown(api, request, command, preview, "revoke_host")
     others = [each for each in _hosts(api) if applied.value and not each.identity.joined]
     answer = HostRevoked(
         host=name,
         token_replaced=bool(applied.value),
-        left_behind=[each.name for each in others if not _has_key(api, each)],
+        left_behind=left_behind() if applied.value else [],
         changed_lately=[each.name for each in others if each.identity.key_changed_at > now() - _LATELY_S],
         keys=list(keys),
         jobs=jobs,
@@ -107,7 +123,7 @@ ROUTES = (
     Route("GET", "/v1/trust", Permission.VIEW, trust, Mode.READ, "Show certificates, revoked hosts and clones",
           query=READ_QUERY, returns=TrustView),
     Route("POST", "/v1/hosts/{host}/revoke", Permission.ADMIN, revoke, Mode.WRITE, "Revoke a stolen host",
-          query=frozenset({"force"}), returns=HostRevoked),
+          query=PREVIEW_QUERY | {"force"}, returns=HostRevoked),
     Route("POST", "/v1/agent/credentials", Permission.ANYBODY, credentials, Mode.WRITE,
           "Fetch the credentials of a host with its host key", body=_CREDENTIALS, returns=CredentialsAnswer),
 )  # fmt: skip

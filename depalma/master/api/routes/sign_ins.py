@@ -16,11 +16,14 @@ from depalma.common.security.tokens import token_hash
 from depalma.master.api.caller import CALLER
 from depalma.master.api.context import Api, now
 from depalma.master.api.permissions import refusal
+from depalma.master.api.previews import PREVIEW_QUERY, digest_of, execute_as_shown, refuse_if
 from depalma.master.api.problems import Problem
 from depalma.master.api.request_parsing import PUBLIC_BODY_BYTES, BodyDecoder, idempotency_key, read_body
 from depalma.master.api.route import Mode, Permission, Route
 from depalma.master.api.schemas import PendingSignIn, SignedIn
 from depalma.master.state.commands import AddSignIn, EndSignIn
+from depalma.master.state.handlers.users import sign_in_problem, sign_out_problem
+from depalma.model.api.previews import Preview
 from depalma.model.text.names import normalised
 
 CODE_VALID_S = 120.0
@@ -55,9 +58,16 @@ async def begin(api: Api, request: web.Request) -> web.StreamResponse:
     given: SignInToBegin = await api.parsed(request, _BEGIN, optional=True)
     login = (normalised(given.login.strip()) or api.origin().login) if caller.claims_names else ""
     CALLER.set(replace(caller, login=login))  # The audit log has the name from this entry on.
-    at, code, sign_in = now(), secrets.token_hex(16), secrets.token_hex(16)
+    at, sign_in = now(), secrets.token_hex(16)
     expires_at = int(min(at + TOKEN_VALID_S, caller.expires_at or float("inf")))
-    await api.execute(AddSignIn(sign_in, caller.token, login, float(expires_at), at))
+    command = AddSignIn(sign_in, caller.token, login, float(expires_at), at)
+
+    def preview() -> Preview:
+        refuse_if(sign_in_problem(command))
+        return Preview(will=["A code is made with which one browser gets your permissions."], digest=digest_of())
+
+    await execute_as_shown(api, request, command, preview, lambda: False)
+    code = secrets.token_hex(16)
     answer = SignedIn(api.authentication.for_browser(sign_in, caller.token, expires_at), expires_at)
     holding = api.state.sign_ins
     api.sign_in_codes = {
@@ -79,15 +89,21 @@ async def redeem(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def end(api: Api, request: web.Request) -> web.StreamResponse:
     """Ends a sign-in. Its id is shown nowhere but in its token, so whoever knows the id may end it."""
-    await api.execute(EndSignIn(idempotency_key(request), request.match_info["id"], now()))
+    command = EndSignIn(idempotency_key(request), request.match_info["id"], now())
+
+    def preview() -> Preview:
+        refuse_if(sign_out_problem(api.state, command))
+        return Preview(will=["The browser that has this sign-in is signed out."], digest=digest_of())
+
+    await execute_as_shown(api, request, command, preview, "user.sign_out")
     return api.reply(request, SignedOut())
 
 
 ROUTES = (
     Route("POST", "/v1/sign-ins", Permission.VIEW, begin, Mode.WRITE, "Make a code with which a browser signs in, once",
-          body=_BEGIN, returns=SignInCode, status=201),
+          query=PREVIEW_QUERY, body=_BEGIN, returns=SignInCode, status=201),
     Route("POST", "/v1/sign-ins/redeem", Permission.ANYBODY, redeem, Mode.WRITE,
           "Exchange a code for a token of twelve hours", body=_REDEEM, returns=SignedIn),
     Route("DELETE", "/v1/sign-ins/{id}", Permission.VIEW, end, Mode.WRITE, "End the sign-in of a browser",
-          returns=SignedOut),
+          query=PREVIEW_QUERY, returns=SignedOut),
 )  # fmt: skip

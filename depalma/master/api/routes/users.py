@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from aiohttp import web
 from msgspec import Struct
@@ -15,22 +15,35 @@ from depalma.consensus import ConsensusError
 from depalma.master.api.context import Api, now
 from depalma.master.api.master_status import master_statuses
 from depalma.master.api.permissions import refusal
-from depalma.master.api.previews import PREVIEW_QUERY, ask_first, digest_of
+from depalma.master.api.previews import PREVIEW_QUERY, ask_first, digest_of, execute_as_shown, refuse_if
 from depalma.master.api.problems import Problem, accepted, bad_field
 from depalma.master.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
+from depalma.master.api.setting_previews import of_settings, time_text
 from depalma.master.state.commands import (
     AddToken,
     AddUser,
+    Applied,
     NoteTokenUses,
     RemoveUser,
     RevokeTokens,
     SetUser,
 )
-from depalma.master.state.handlers.users import TOKEN_ID, find_user, has_room_for_token, schedules_of, user_name_problem
+from depalma.master.state.handlers.users import (
+    TOKEN_ID,
+    find_user,
+    has_room_for_token,
+    new_user_problem,
+    permissions_after,
+    schedules_of,
+    tokens_to_revoke,
+    user_for_token,
+    user_name_problem,
+)
 from depalma.master.state.users import User
 from depalma.model.api.previews import Preview
 from depalma.model.api.users import VALID_S, Identity, NewToken, TokenView, UserRemoval, UserView
+from depalma.model.attempts.ports import ALL_USERS
 from depalma.model.text.amounts import counted
 from depalma.model.text.id_lists import ids_text
 
@@ -99,15 +112,32 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
     """Adds a user; the response has their first token."""
     wanted: UserToAdd = await api.parsed(request, _ADD)
     key, name = idempotency_key(request), _checked_name(wanted.name)
+    if name == ALL_USERS:  # The state takes it, as older logs may have such a user.
+        raise bad_field("name", name, "any other, since this one stands for everybody among readers and guests")
     command = AddUser(key, name, wanted.role, wanted.submits_for, *_token_fields(api, key, wanted.valid_s))
-    return await _give_token(api, request, command)
+
+    def preview() -> Preview:
+        refuse_if(new_user_problem(api.state, command))
+        will = (
+            f"{name} is added with the role {wanted.role}, and a token that is valid for {time_text(wanted.valid_s)}."
+        )
+        return Preview(will=[will], digest=digest_of())
+
+    return _token_given(api, request, command, await execute_as_shown(api, request, command, preview, "user.add"))
 
 
 async def add_token(api: Api, request: web.Request) -> web.StreamResponse:
     """Makes a further token for a user. The response has its secret."""
     wanted: TokenToAdd = await api.parsed(request, _TOKEN, optional=True)
     key, name = idempotency_key(request), _checked_name(request.match_info["user"])
-    return await _give_token(api, request, AddToken(key, name, *_token_fields(api, key, wanted.valid_s)))
+    command = AddToken(key, name, *_token_fields(api, key, wanted.valid_s))
+
+    def preview() -> Preview:
+        user = accepted(user_for_token(api.state, command))
+        will = f"{name}, who has the role {user.role}, gets a token that is valid for {time_text(wanted.valid_s)}."
+        return Preview(will=[will], digest=digest_of(user.created_at, user.role))
+
+    return _token_given(api, request, command, await execute_as_shown(api, request, command, preview, "user.token"))
 
 
 def _token_fields(api: Api, key: str, valid_s: float) -> tuple[str, str, float, float]:
@@ -122,9 +152,8 @@ def _token_fields(api: Api, key: str, valid_s: float) -> tuple[str, str, float, 
     return token_id, token_hash(personal_token(api.services.secrets.raft_secret, token_id, key)), at + valid_s, at
 
 
-async def _give_token(api: Api, request: web.Request, command: AddUser | AddToken) -> web.StreamResponse:
-    """Commits a log command that creates a token, and replies with the token. A retry gets the same token."""
-    applied = await api.execute(command)
+def _token_given(api: Api, request: web.Request, command: AddUser | AddToken, applied: Applied) -> web.StreamResponse:
+    """Replies with the token that a log command has created. A retry gets the same token."""
     token_id = f"{applied.value:012x}"  # For a retried request, this is the id that the first one has stored.
     user = api.state.users.by_token.get(token_id)
     if user is None or user.name != command.name:
@@ -141,7 +170,18 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
     """Changes the role of a user, or for whom they submit."""
     wanted: UserChange = await api.parsed(request, _CHANGE)
     name = _checked_name(request.match_info["user"])
-    applied = await api.execute(SetUser(idempotency_key(request), name, now(), wanted.role, wanted.submits_for))
+    command = SetUser(idempotency_key(request), name, now(), wanted.role, wanted.submits_for)
+
+    def preview() -> Preview:
+        (role, others), user = accepted(permissions_after(api.state, command)), known_user(api, name)
+        loses = []
+        if user.role == "admin" != role:
+            loses = ["That is you, and you cannot make yourself an administrator again."] * _is_caller(api, user)
+            loses += _loss_of_last_admin(api, user, user.tokens)
+        values = {"role": (user.role, role), "submits for": (user.submits_for, others)}
+        return of_settings(name, values, user.created_at, loses=loses)
+
+    applied = await execute_as_shown(api, request, command, preview, "user.set")
     view = _view(api, known_user(api, name), _hosts_by_user(api), api.authentication.used_at)
     return api.reply(request, view, version=applied.version)
 
@@ -169,11 +209,25 @@ def _preview_of_removal(api: Api, user: User) -> Preview:
     name, jobs, hosts = user.name, _live_jobs(api, user.name), _hosts_by_user(api).get(user.name, ())
     will = [f"{name} loses {counted(len(user.tokens), 'token')}, and is no longer a reader of jobs and data sets."]
     will += [f"{host} will be nobody's workstation." for host in hosts]
-    loses = ["That is you, so your own token ends."] * (api.caller.proven and api.caller.name == name)
+    loses = ["That is you, so your own token ends."] * _is_caller(api, user)
+    loses += _loss_of_last_admin(api, user, user.tokens)
     for schedule in schedules_of(api.state, name):
         loses.append(f"The schedule {schedule} of {api.state.schedules[schedule].spec.user} is removed.")
     will_not = [f"The jobs of {name} go on until somebody cancels them (ids: {ids_text(jobs)})."] * bool(jobs)
     return Preview(will=will, loses=loses, will_not=will_not, digest=digest_of(user.created_at, hosts, loses))
+
+
+def _is_caller(api: Api, user: User) -> bool:
+    return api.caller.proven and api.caller.name == user.name
+
+
+def _loss_of_last_admin(api: Api, user: User, ending: Collection[str]) -> list[str]:
+    """Returns a sentence if these tokens of a user are the last valid ones of any administrator."""
+    at, admins = now(), (each for each in api.state.users.by_name.values() if each.role == "admin")
+    valid = {token.id for admin in admins for token in admin.tokens.values() if token.expires_at > at}
+    if not valid or valid.difference(ending):
+        return []
+    return [f"{user.name} is the last administrator. After this, only the shared token can manage the cluster."]
 
 
 async def revoke(api: Api, request: web.Request) -> web.StreamResponse:
@@ -183,7 +237,20 @@ async def revoke(api: Api, request: web.Request) -> web.StreamResponse:
         raise refusal("you may revoke only your own tokens; ask an administrator")
     if token_id is not None and not TOKEN_ID.fullmatch(token_id):  # not quoted: it may be the token itself
         raise Problem("bad_field", "id: allowed: the 12 digits and letters that `depalmactl user ls` shows")
-    applied = await api.execute(RevokeTokens(idempotency_key(request), _checked_name(name), token_id, now()))
+    command = RevokeTokens(idempotency_key(request), _checked_name(name), token_id, now())
+
+    def preview() -> Preview:
+        ids, user = accepted(tokens_to_revoke(api.state, command)), known_user(api, name)
+        own = api.caller.token.partition("/")[0]  # A browser's token ends with the one that it came by.
+        loses = ["You are using such a token now, so your own access ends."] * (own in ids)
+        loses += _loss_of_last_admin(api, user, ids)
+        digest = digest_of(ids, loses)
+        if not ids:
+            return Preview(will_not=[f"{name} has no tokens."], digest=digest)
+        will = f"{name} loses {len(ids)} of {counted(len(user.tokens), 'token')}, and the pages, streams and shells"
+        return Preview(will=[f"{will} that are open with them. Jobs go on."], loses=loses, digest=digest)
+
+    applied = await execute_as_shown(api, request, command, preview, "user.revoke")
     assert isinstance(applied.value, tuple | list)
     return api.reply(request, TokensRevoked([f"{number:012x}" for number in applied.value]), version=applied.version)
 
@@ -283,14 +350,15 @@ ROUTES = (
           returns=Identity),
     Route("GET", "/v1/users", Permission.SELF, listing, Mode.READ, "List users and their tokens", query=READ_QUERY,
           returns=UserList),
-    Route("POST", "/v1/users", Permission.ADMIN, add, Mode.WRITE, "Add a user; the token is shown only once", body=_ADD,
-          returns=NewToken, status=201),
+    Route("POST", "/v1/users", Permission.ADMIN, add, Mode.WRITE, "Add a user; the token is shown only once",
+          query=PREVIEW_QUERY, body=_ADD, returns=NewToken, status=201),
     Route("PATCH", "/v1/users/{user}", Permission.ADMIN, change, Mode.WRITE, "Change the permissions of a user",
-          body=_CHANGE, returns=UserView),
+          query=PREVIEW_QUERY, body=_CHANGE, returns=UserView),
     Route("DELETE", "/v1/users/{user}", Permission.ADMIN, remove, Mode.WRITE, "Remove a user", query=PREVIEW_QUERY,
           returns=UserRemoval),
     Route("POST", "/v1/users/{user}/tokens", Permission.ADMIN, add_token, Mode.WRITE,
-          "Make a further token; it is shown only once", body=_TOKEN, returns=NewToken, status=201),
+          "Make a further token; it is shown only once", query=PREVIEW_QUERY, body=_TOKEN, returns=NewToken,
+          status=201),
     Route("DELETE", "/v1/users/{user}/tokens", Permission.SELF, revoke, Mode.WRITE,
-          "Revoke one token of a user, or all", query=frozenset({"id"}), returns=TokensRevoked),
+          "Revoke one token of a user, or all", query=PREVIEW_QUERY | {"id"}, returns=TokensRevoked),
 )  # fmt: skip
