@@ -25,7 +25,8 @@ class Rejected(DepalmaError):
     """The cluster refused the request; nothing was changed.
 
     `code` is a stable word for programs (`unknown_job`, `bad_field`, `not_authorised`, …). For some codes, `cause` is
-    a further such word.
+    a further such word. If an earlier attempt of the same write got no answer, the message says that its outcome is
+    not known.
     """
 
     def __init__(self, message: str | None = None, *, code: str = "rejected", cause: str = "") -> None:

@@ -392,7 +392,14 @@ class Exchange:
         if isinstance(error, Rejected) and error.code == UNKNOWN_BLOB and self._maybe_done and self.request.key:
             error = RepeatRejected(str(error), code=error.code)
             error.request = self.again
+        elif self._is_write and (status >= 500 or (self._maybe_done and status != 400)):
+            # An earlier attempt may be the very cause of this refusal. Only an invalid request fails alike every time.
+            error.args = (f"{error}; {'' if status >= 500 else 'an earlier attempt got no answer, so '}{MAYBE_DONE}",)
         raise error
+
+    @property
+    def _is_write(self) -> bool:
+        return self.request.method in _WRITES and "dry_run=1" not in self.request.path.partition("?")[2].split("&")
 
     def _is_new(self) -> bool:
         """Returns whether a write that was refused as `request_forgotten` is certainly not done, and may get a new key.
@@ -477,7 +484,7 @@ class Exchange:
         what = "had room for the request" if self._was_busy else "answered"
         message = f"no master that leads {what} within {self._deadline_s:g} s ({self._error_list()})"
         if self.request.method in _WRITES:
-            message += f"; {MAYBE_DONE if self._maybe_done else NOT_DONE}"
+            message += f"; {MAYBE_DONE if self._maybe_done and self._is_write else NOT_DONE}"
         return message
 
     def _error_list(self) -> str:

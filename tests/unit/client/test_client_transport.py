@@ -114,6 +114,24 @@ def test_an_unknown_outcome_is_tried_again_with_the_same_key() -> None:
     assert dict(call.headers)["Idempotency-Key"] == key
 
 
+@pytest.mark.parametrize(
+    ("path", "first", "last", "is_unknown"),
+    [
+        ("/", "outcome_unknown", 403, True),
+        ("/", "outcome_unknown", 400, False),
+        ("/", "no_leader", 403, False),
+        ("/", "no_leader", 500, True),
+        ("/?dry_run=1", "outcome_unknown", 403, False),
+    ],
+)
+def test_a_later_refusal_does_not_hide_an_unknown_outcome(path: str, first: str, last: int, is_unknown: bool) -> None:
+    call = exchange(request=Request("POST", path))
+    assert not call.answered(attempt(call), says(503, first), 0.0)
+    with pytest.raises(DepalmaError) as refused:
+        call.answered(attempt(call), says(last, "any"), 0.0)
+    assert ("whether it was done is not known" in str(refused.value)) == is_unknown
+
+
 def test_reads_carry_no_key_and_a_given_key_is_kept() -> None:
     assert "Idempotency-Key" not in dict(exchange().headers)
     assert dict(exchange(request=Request("POST", "/", key="mine")).headers)["Idempotency-Key"] == "mine"
