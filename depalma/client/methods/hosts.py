@@ -75,10 +75,12 @@ class HostMethods:
         return decoded((yield from host_routes.change_owner_policy(name, fields)), HostView)
 
     @api_method
-    def drain_host(self, name: str, *, deadline_s: float | None = None, reason: str = "") -> ApiCall[HostView]:
+    def drain_host(
+        self, name: str, *, deadline_s: float | None = None, reason: str = "", keep_deadline: bool = False
+    ) -> ApiCall[HostView]:
         """Stops new tasks from being placed on the host. Running tasks may finish; those that still run after
-        `deadline_s` are stopped and requeued."""
-        return decoded((yield from host_routes.drain(name, deadline_s, reason)), HostView)
+        `deadline_s` are stopped and requeued. A repeated call replaces the deadline, unless `keep_deadline`."""
+        return decoded((yield from host_routes.drain(name, deadline_s, reason, keep_deadline=keep_deadline)), HostView)
 
     @api_method
     def wait_drained(self, name: str, timeout_s: float | None = None) -> ApiCall[HostView]:

@@ -70,9 +70,11 @@ def remove_owner_policy(name: str) -> ApiCall[HostViewJson]:
     return send("DELETE", f"{_path(name)}/owner")
 
 
-def drain(name: str, deadline_s: float | None, reason: str) -> ApiCall[HostViewJson]:
+def drain(name: str, deadline_s: float | None, reason: str, *, keep_deadline: bool = False) -> ApiCall[HostViewJson]:
     """Stops placing tasks on a host. Tasks that still run there after `deadline_s` are stopped and requeued."""
-    return send("POST", f"{_path(name)}/drain", {"deadline_s": deadline_s, "reason": reason, "by": login_name()})
+    body = {"deadline_s": deadline_s, "reason": reason, "by": login_name()}
+    # An upgrade drains hosts through masters of the previous release, which refuse fields that they do not know.
+    return send("POST", f"{_path(name)}/drain", body | {"keep_deadline": True} if keep_deadline else body)
 
 
 def undrain(name: str) -> ApiCall[HostViewJson]:

@@ -132,16 +132,17 @@ def user_ls(session: CliSession) -> None:
 @user.command("set", examples=("depalmactl user set ann --role admin", "depalmactl user set ci --for ''"))
 @click.option("--role", type=_ROLES, help="Give the user this role.")
 @_FOR
+@YES
 @_NAME
 @click.pass_obj
-def user_set(session: CliSession, name: str, role: str | None, submits_for: list[str] | None) -> None:
+def user_set(session: CliSession, name: str, role: str | None, submits_for: list[str] | None, yes: bool) -> None:
     """Change the permissions of a user.
 
-    The change applies to all of their tokens.
+    The change applies to all of their tokens. At a terminal, it asks before it demotes you or the last administrator.
     """
     if role is None and submits_for is None:
         raise click.UsageError("nothing to change: give --role or --for")
-    view = session.run(user_routes.change(name, role, submits_for))
+    view = confirmed_if_lossy(session, partial(user_routes.change, name, role, submits_for), f"Change {name}?", yes=yes)
     _show_change(session, view, f"role {view['role']}, submits for {listed(view['submits_for']) or 'nobody else'}")
 
 
@@ -158,15 +159,17 @@ def user_token(session: CliSession, name: str, valid_s: float) -> None:
 
 
 @user.command("revoke", examples=("depalmactl user revoke ann", "depalmactl user revoke ann 5f0c81d2a9e4"))
+@YES
 @_NAME
 @click.argument("token_id", metavar="[ID]", required=False)
 @click.pass_obj
-def user_revoke(session: CliSession, name: str, token_id: str | None) -> None:
+def user_revoke(session: CliSession, name: str, token_id: str | None, yes: bool) -> None:
     """Revoke all tokens of a user, or the one with this ID.
 
-    Their open connections and shells are closed. Their jobs continue.
+    Their open connections and shells are closed. Their jobs continue. At a terminal, it asks before it locks out you
+    or the last administrator.
     """
-    revoked = session.run(user_routes.revoke_tokens(name, token_id))
+    revoked = confirmed_if_lossy(session, partial(user_routes.revoke_tokens, name, token_id), "Revoke?", yes=yes)
     _show_change(session, {"name": name, "revoked": revoked}, f"{count(len(revoked), 'token')} revoked")
 
 
@@ -177,7 +180,8 @@ def user_revoke(session: CliSession, name: str, token_id: str | None) -> None:
 def user_remove(session: CliSession, name: str, yes: bool) -> None:
     """Remove a user with their tokens and schedules.
 
-    Their jobs continue, and the ids are printed. At a terminal, it asks first if schedules would go.
+    Their jobs continue, and the ids are printed. At a terminal, it asks before it removes schedules, you or the last
+    administrator.
     """
     left = confirmed_if_lossy(session, partial(user_routes.remove, name), f"Remove {name}?", yes=yes)
     _show_change(session, {"name": name, **left}, "removed")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
@@ -13,6 +14,7 @@ from depalma.client.routes import hosts as host_routes
 from depalma.client.routes import masters as master_routes
 from depalma.client.routes import trust as trust_routes
 from depalma.ctl.command import command
+from depalma.ctl.questions import YES, confirmed_if_lossy
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import clean, listed
 from depalma.ctl.session import CliSession
@@ -28,16 +30,17 @@ _FILE = click.option("-f", "--file", required=True, type=click.Path(exists=True,
 
 @command("revoke", examples=("depalmactl host revoke h9",))
 @click.option("--force", is_flag=True, help="Do it even if the cluster no longer knows this name.")
+@YES
 @click.argument("name", metavar="HOST")
 @click.pass_obj
-def host_revoke(session: CliSession, name: str, force: bool) -> None:
+def host_revoke(session: CliSession, name: str, force: bool, yes: bool) -> None:
     """Lock out a stolen host.
 
     Its connections are closed at once, and its credentials never work again. The host is removed, and its tasks run
     elsewhere when its lease has expired. If it had the agents' shared token, that token is replaced, and the other
-    agents fetch the new one without stopping tasks.
+    agents fetch the new one without stopping tasks. At a terminal, it asks first.
     """
-    answer = _revoke_host(session, name, force=force)
+    answer = _revoke_host(session, name, force=force, yes=yes)
     if answer["keys"]:
         advice = "replace these too; for the cluster's own, run: depalmactl cluster rotate -f FILE --secrets"
         session.warn(f"its account could read {listed(answer['keys'])}; {advice}")
@@ -48,9 +51,11 @@ def host_revoke(session: CliSession, name: str, force: bool) -> None:
         show_value(session, answer, [], key="host")
 
 
-def _revoke_host(session: CliSession, name: str, *, force: bool = False) -> HostRevokedJson:
+def _revoke_host(session: CliSession, name: str, *, force: bool = False, yes: bool = True) -> HostRevokedJson:
     """Revokes a host, and warns of other hosts that are locked out by it or have recently changed machines."""
-    answer = session.run(trust_routes.revoke_host(name, force=force))
+    answer = confirmed_if_lossy(
+        session, partial(trust_routes.revoke_host, name, force=force), f"Revoke {name}?", yes=yes
+    )
     session.narrate(f"host {clean(name)}: revoked" + "; the agents' token is replaced" * answer["token_replaced"])
     _warn_left_behind(session, answer["left_behind"])
     if names := answer["changed_lately"]:

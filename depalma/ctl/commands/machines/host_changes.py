@@ -240,6 +240,7 @@ def host_remove(session: CliSession, name: str, force: bool, yes: bool) -> None:
     metavar="TIME",
     help="After this time, stop the remaining tasks (default: let them finish).",
 )
+@click.option("--keep-deadline", is_flag=True, help="Keep the deadline of the drain that is under way.")
 @click.option("--reason", default="", metavar="TEXT", help="Show this reason with the host.")
 @click.option(
     "--wait",
@@ -249,7 +250,9 @@ def host_remove(session: CliSession, name: str, force: bool, yes: bool) -> None:
 @YES
 @_NAME
 @click.pass_obj
-def host_drain(session: CliSession, name: str, deadline_s: float | None, reason: str, wait: bool, yes: bool) -> None:
+def host_drain(
+    session: CliSession, name: str, deadline_s: float | None, keep_deadline: bool, reason: str, wait: bool, yes: bool
+) -> None:
     """Take a host out of service, for example for maintenance.
 
     It gets no new tasks until `host undrain`, even after a reboot. Its state is `draining` while tasks still run, and
@@ -259,7 +262,8 @@ def host_drain(session: CliSession, name: str, deadline_s: float | None, reason:
     """
     from depalma.model.machines.hosts import HELD_LEFT
 
-    view = confirmed_if_lossy(session, partial(host_routes.drain, name, deadline_s, reason), f"Drain {name}?", yes=yes)
+    drain = partial(host_routes.drain, name, deadline_s, reason, keep_deadline=keep_deadline)
+    view = confirmed_if_lossy(session, drain, f"Drain {name}?", yes=yes)
     if wait:
         view = _drained(session, name, view)
     for problem in view["problems"]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -15,6 +16,7 @@ from depalma.client.routes import hosts as host_routes
 from depalma.ctl import failures
 from depalma.ctl.commands.machines.hosts import host
 from depalma.ctl.option_values import DURATION
+from depalma.ctl.questions import YES, confirmed_if_lossy
 from depalma.ctl.render.output import show_rows
 from depalma.ctl.render.text_format import clean, moment
 from depalma.ctl.session import CliSession
@@ -136,22 +138,26 @@ def _show(session: CliSession, agents: Sequence[LocalAgent], until: float | None
 )
 @_DIR
 @_REMOTE
+@YES
 @_HERE
 @click.pass_obj
-def pause(session: CliSession, name: str | None, for_s: float | None, directory: Path | None, remote: bool) -> None:
+def pause(
+    session: CliSession, name: str | None, for_s: float | None, directory: Path | None, remote: bool, yes: bool
+) -> None:
     """Free your workstation from cluster tasks now.
 
     Its tasks get the lowest CPU priority, are suspended, and move elsewhere, as its owner policy says (see `host
     show`). This works without a master, and the pause survives a reboot.
 
     If HOST is another machine, or its agent runs under another account, the request goes through the masters. Only the
-    host's user and administrators may do that.
+    host's user and administrators may do that. At a terminal, it then asks before it stops work.
     """
     from depalma.common.files import pause_file
     from depalma.model.machines.owner_policy import HostPause
 
     if (asked := _remote_host(session, name, directory, remote)) is not None:
-        _show_remote(session, asked, session.run(host_routes.pause(asked, for_s)))
+        view = confirmed_if_lossy(session, partial(host_routes.pause, asked, for_s), f"Pause {asked}?", yes=yes)
+        _show_remote(session, asked, view)
         return
     now = time.time()
     until = None if for_s is None else now + for_s
