@@ -439,6 +439,16 @@ def change_a_drain(lab: Bench, word: str) -> Case:
     return Case(f"/hosts/{name}", "Change drain", look, {"Reason": ""})
 
 
+def deadline_of_a_drain(lab: Bench, word: str, fields: Mapping[str, str]) -> Case:
+    name, facts = host(lab, word, "reason", "deadline_at")
+    lab.call("POST", f"/v1/hosts/{name}/drain", {"reason": "a new disk", "deadline_s": 7200})
+    return Case(f"/hosts/{name}", "Change drain", lambda: [(why, bool(at)) for why, at in facts()], fields)
+
+
+CASES["keep_a_deadline"] = partial(deadline_of_a_drain, fields={"Reason": "a new fan"})
+CASES["lift_a_deadline"] = partial(deadline_of_a_drain, fields={"Deadline": "never"})
+
+
 @case
 def undrain(lab: Bench, word: str) -> Case:
     name, look = host(lab, word, "state")

@@ -187,7 +187,7 @@ def test_the_audit_log_begins_with_the_newest_and_finds_any_part_of_an_action(pa
     assert [entry["target"] for entry in json.loads(printed)] == [str(jobs[0]), str(jobs[1])]
 
 
-def test_signing_out_needs_the_masters_and_holds_after_a_fail_over_and_a_restart(page: Page, lab: Lab) -> None:
+def test_signing_out_needs_no_majority_and_holds_after_a_fail_over_and_a_restart(page: Page, lab: Lab) -> None:
     leader = lab.cluster.leader(60)
     follower, third = sorted({"m1", "m2", "m3"} - {leader})
     code = lab.call("POST", "/v1/sign-ins")["code"]
@@ -200,13 +200,22 @@ def test_signing_out_needs_the_masters_and_holds_after_a_fail_over_and_a_restart
     copy.goto(lab.url(third) + "/ui/jobs")
     expect(copy.locator("h1")).to_have_text("Jobs")
 
+    away = page.context.new_page()
+    away.goto(lab.url(follower) + "/ui/jobs")
+    expect(away.locator("h1")).to_have_text("Jobs")
+    away.goto("about:blank")
+
     lab.cluster.kill(leader)
     lab.cluster.kill(third)
-    page.get_by_role("button", name="Sign out").click()
-    expect(page.locator(".messages")).to_contain_text("You are still signed in")
+    sign_out(page)
+    expect(page.get_by_role("alert")).to_contain_text("the masters have not confirmed")
+    away.go_back()
+    expect(away.locator("h1")).to_have_text(FORM)
+    assert token_of(page) == token_of(away) == ""
+    page.reload()  # It gives up the request, so only the next sign-in can end this one.
     lab.cluster.restart(third)
     lab.cluster.leader(60)
-    sign_out(page)
+    sign_in(page, lab.url(follower), lab.tokens["bob"], "/jobs")
 
     expect(copy.locator("h1")).to_have_text(FORM)
     lab.cluster.restart(leader)

@@ -22,7 +22,12 @@ async function tokenFromLink() {
 // The icon's link is relative, and would point elsewhere after a change of view.
 document.querySelector("link[rel=icon]").href = new URL("icon.svg", import.meta.url);
 
-session.listeners.add(({ token }) => token && refusedLink.set(""));
+// The first session is the one that the link has failed to replace.
+let hasSession = false;
+session.listeners.add(() => {
+  if (hasSession) refusedLink.set("");
+  hasSession = true;
+});
 tokenFromLink().then(connect);
 // A link that is pasted into a tab that shows the web UI already does not load it again.
 addEventListener("hashchange", () => tokenFromLink().then((token) => token && setToken(token)));

@@ -6,13 +6,14 @@ import { session } from "./core/live.js";
 import { useStore } from "./core/store.js";
 import { Shell } from "./shell.js";
 import { render } from "./vendor/preact.js";
-import { SignIn } from "./views/sign-in.js";
+import { RefusedLink, SignIn } from "./views/sign-in.js";
 
 function Root() {
   const current = useStore(session);
   const refusal = useStore(refusedLink);
   if (!current) return null;
-  return current.token ? html`<${Shell} />` : html`<${SignIn} reason=${current.reason || refusal} />`;
+  if (!current.token) return html`<${SignIn} reason=${refusal || current.reason} />`;
+  return refusal ? html`<${RefusedLink} reason=${refusal} goOn=${() => refusedLink.set("")} />` : html`<${Shell} />`;
 }
 
 const page = document.getElementById("page");

@@ -8,7 +8,7 @@ import { withPermissions } from "./core/permissions.js";
 import { address, href } from "./core/router.js";
 import { signOut } from "./core/sign-in.js";
 import { useStore } from "./core/store.js";
-import { ActionDialog, ask, Outcome, perform } from "./parts/actions.js";
+import { ActionDialog, ask, Outcome } from "./parts/actions.js";
 import { Icon } from "./parts/icon.js";
 import { CONTROL, Keyboard, overlay } from "./parts/keyboard.js";
 import { Card, Empty, loaded, Notice, Page } from "./parts/layout.js";
@@ -93,12 +93,9 @@ const Setting = ({ label, store }) => html`
 
 function SignOut() {
   const [busy, setBusy] = useState(false);
-  const stillIn = (error) => Promise.reject(new Error(`You are still signed in. ${capital(error.message)}`));
-  async function click() {
-    if (busy) return;
+  function click() {
+    if (!busy) signOut();
     setBusy(true);
-    await perform(() => signOut().catch(stillIn));
-    setBusy(false);
   }
   return html`<button aria-disabled=${busy} onClick=${click}>${busy ? "Signing out…" : "Sign out"}</button>`;
 }

@@ -11,6 +11,7 @@ const RETRY_MS = 250;
 const LATE_TYPE = "application/vnd.depalma.late";
 const HEARTBEATS_AFTER_S = 5;
 const RESTARTS = 3;
+const NOT_BEGUN = ["no_leader", "no_majority", "busy"];
 
 function counted({ body }, onBytes) {
   let bytes = 0;
@@ -75,31 +76,41 @@ async function attempt(path, options, onBytes, onHeartbeat) {
 
 const decode = (content) => JSON.parse(new TextDecoder().decode(content));
 
-function refusal(method, answer) {
+function refusal(answer) {
   if (answer?.response.headers.get("Content-Type")?.includes("problem+json")) return errorOf(decode(answer.content));
-  if (answer) return new Error(`The answer was HTTP ${answer.response.status}, and not from a master.`);
-  return new Error(`No master answers.${method === "GET" ? "" : " The change may or may not have been made."}`);
+  return new Error(answer ? `The answer was HTTP ${answer.response.status}, and not from a master.` : "No master answers.");
 }
 
-const newKey = () => crypto.getRandomValues(new Uint32Array(4)).join("x");
-let keys = null; // of the open form, by request
+/** Returns whether a change may have been made, although its attempt has failed. */
+const leavesDoubt = (answer, error) => !answer || (answer.response.status >= 500 && !NOT_BEGUN.includes(error.code));
+
+/** No later refusal settles such a doubt, since the change itself may be its cause. */
+function asUnknown(error) {
+  const message = `The change may or may not have been made. The last attempt ended with: ${error.message}`;
+  return Object.assign(error, { message, isUnknown: true });
+}
+
+let changes = null; // of the open form, by request
 
 /** Until the function that it returns is called, equal changes share their key in the map `own`, and so happen once. */
 export function keepKeys(own) {
-  keys = own;
-  return () => keys === own && (keys = null);
+  changes = own;
+  return () => changes === own && (changes = null);
 }
 
-function keyOf(method, path, body) {
-  const request = JSON.stringify([method, path.replace(/[?&]shown=\w+$/, ""), body]);
-  if (keys && !keys.has(request)) keys.set(request, newKey());
-  return keys?.get(request) ?? newKey();
+/** Returns `{key, isInDoubt}` of a change. */
+function changeOf(method, path, body) {
+  const request = JSON.stringify([method, path.replace(/[?&]shown=[^&]*$/, ""), body]);
+  const change = changes?.get(request) ?? { key: crypto.getRandomValues(new Uint32Array(4)).join("x") };
+  changes?.set(request, change);
+  return change;
 }
 
 /** Repeats the request through a fail-over; a change happens once. Returns `{response, content}`. */
 export async function request(method, path, body, token = session.value?.token, onBytes = null) {
   const headers = token ? { Authorization: `Bearer ${token}` } : {};
-  if (method !== "GET") headers["Idempotency-Key"] = keyOf(method, path, body);
+  const change = method === "GET" || /[?&]dry_run=1(&|$)/.test(path) ? null : changeOf(method, path, body);
+  if (change) headers["Idempotency-Key"] = change.key;
   if (body) headers["Content-Type"] = "application/json";
   headers["Depalma-Heartbeat"] = HEARTBEATS_AFTER_S;
   let deadline = performance.now() + PATIENCE_MS;
@@ -109,7 +120,10 @@ export async function request(method, path, body, token = session.value?.token, 
     const answer = await attempt(path, options, onBytes, () => (workedAt = performance.now()));
     if (workedAt && restarts++ < RESTARTS) deadline = workedAt + PATIENCE_MS; // to find the next leader
     if (answer?.response.ok) return answer;
-    if ((answer && answer.response.status !== 503) || performance.now() > deadline) throw refusal(method, answer);
+    const error = refusal(answer);
+    if (change) change.isInDoubt ||= leavesDoubt(answer, error);
+    if ((answer && answer.response.status !== 503) || performance.now() > deadline)
+      throw change?.isInDoubt && error.status !== 400 ? asUnknown(error) : error; // What is invalid never passed.
     await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
   }
 }

@@ -7,6 +7,7 @@ import { Store } from "./store.js";
 
 // Not a cookie: those are sent to every port of a machine, where anybody's task may listen.
 const TOKEN_KEY = "depalma.token";
+const DISOWNED_KEY = "depalma.signed-out";
 
 /** `{token, reason}`; null until the hub has answered. */
 export const session = new Store(null);
@@ -51,6 +52,17 @@ function announce() {
   port?.postMessage({ paths });
 }
 
+/** Returns the id of a token's sign-in. */
+export const signInOf = (token) => token.split("_")[1];
+
+/** Keeps tabs that are away from bringing back a token that the masters may still take. */
+export const disown = (token) => localStorage.setItem(DISOWNED_KEY, signInOf(token));
+
+function storedToken() {
+  const token = sessionStorage.getItem(TOKEN_KEY);
+  return token && signInOf(token) !== localStorage.getItem(DISOWNED_KEY) ? token : "";
+}
+
 /** Connects to the hub; `token` is that of a sign-in that has just happened. */
 export function connect(token) {
   const use = (given) => {
@@ -59,7 +71,7 @@ export function connect(token) {
       port.postMessage({ taken: true });
       messages.forEach(receive);
     };
-    port.postMessage(token ? { token } : { stored: sessionStorage.getItem(TOKEN_KEY) });
+    port.postMessage(token ? { token } : { stored: storedToken() });
     announce();
   };
   if (worker) use(worker.port);
@@ -74,8 +86,8 @@ export function connect(token) {
   setInterval(announce, 20_000);
 }
 
-/** Signs all tabs in, or out if the token is empty. */
-export const setToken = (token) => port.postMessage({ token });
+/** Signs all tabs in, or out if the token is empty. The form then shows the `reason`. */
+export const setToken = (token, reason) => port.postMessage({ token, reason });
 
 /** Calls `changed` with each `{data, error}` of a GET path, until the function that it returns is called. */
 export function watch(path, changed) {

@@ -17,7 +17,7 @@ import { call, keepKeys } from "../core/api.js";
 import { parseList, withUnit } from "../core/format.js";
 import { html, useId, useLayoutEffect, useMemo, useRef, useState } from "../core/html.js";
 import { useView } from "../core/live.js";
-import { withQuery } from "../core/router.js";
+import { address, withQuery } from "../core/router.js";
 import { Store, useStore } from "../core/store.js";
 import { ctl, visible } from "../core/text.js";
 import { Command, CopyButton, Notice, Problem } from "./layout.js";
@@ -85,16 +85,27 @@ export async function perform(run, message) {
   }
 }
 
-export const ActionButton = ({ action, primary, children }) => html`
-  <button
-    class=${primary ? "primary" : action.danger && "danger"}
-    title=${action.title}
-    data-action
-    onClick=${() => ask(action)}
-  >
-    ${children ?? action.verb}
-  </button>
-`;
+/** Takes the focus when the element that had it is gone, so that a keyboard goes on from the view. */
+const focusView = () => document.querySelector("main")?.focus({ preventScroll: true });
+
+export function ActionButton({ action, primary, children }) {
+  const button = useRef();
+  useLayoutEffect(() => {
+    const own = button.current;
+    return () => document.activeElement === own && focusView();
+  }, []);
+  return html`
+    <button
+      ref=${button}
+      class=${primary ? "primary" : action.danger && "danger"}
+      title=${action.title}
+      data-action
+      onClick=${() => ask(action)}
+    >
+      ${children ?? action.verb}
+    </button>
+  `;
+}
 
 export function Field({ label, hint, options, short, onValue, ...input }) {
   const id = useId();
@@ -155,6 +166,8 @@ function usePreview(action, values) {
   const [round, setRound] = useState(0);
   useLayoutEffect(() => {
     if (!action.request) return;
+    // What has not been typed yet is no mistake, and the browser keeps such a form from being sent.
+    if (action.fields?.some(({ name, required }) => required && !values[name])) return setSeen({ values });
     let wanted = true;
     const done = (answer) => wanted && setSeen({ ...answer, values });
     const look = () =>
@@ -213,6 +226,12 @@ function labelled(error, fields) {
   return field ? new Error(`${field.label}: ${error.message.slice(start.length)}`) : error;
 }
 
+/** Returns the outcome of a write that has done what its preview said. */
+const outcomeOf = ({ will, loses, will_not: warnings }) => ({
+  message: will.length || loses.length ? "Done." : "Nothing was changed.",
+  warnings,
+});
+
 function Form({ form, close, leave }) {
   const { action } = form;
   const { fields = [] } = action;
@@ -222,19 +241,20 @@ function Form({ form, close, leave }) {
   const values = useMemo(trimmed, [typed]);
   const { busy, error, result } = useStore(form.progress);
   const setProgress = (progress) => form.progress.set(progress);
-  const [{ preview, pending, error: refusal }, lookAgain] = usePreview(action, values);
+  const [{ preview, pending, error: dryError }, lookAgain] = usePreview(action, values);
+  const refusal = dryError && error?.isUnknown ? error : dryError; // The change itself may have caused that refusal.
   useLayoutEffect(() => keepKeys(form.keys), []);
   const run = async () => {
     if (!action.request) return action.run(values);
     const answer = await send(action, values, { shown: preview.digest });
-    return action.outcome?.(answer, values);
+    return action.outcome?.(answer, values) ?? outcomeOf(preview);
   };
   const proceed = async () => {
     setProgress({ busy: true });
     try {
       const answer = await run();
       if (answer?.secret) return setProgress({ result: answer });
-      report({ ...answer, message: answer?.message ?? `${action.title}: done.` });
+      report({ ...answer, message: answer?.message ?? "Done." });
       close();
     } catch (error) {
       setProgress({ error });
@@ -316,7 +336,12 @@ export function Modal({ label, onClose, mayLeave = () => true, children: content
 
 function Dialog({ form }) {
   const { title } = form.action;
-  const forget = () => asked.value === form && asked.set(null);
+  const from = useRef({ opener: document.activeElement, path: address.value.path }).current;
+  const forget = () => {
+    if (asked.value !== form) return;
+    asked.set(null);
+    if (!from.opener.isConnected || from.path !== address.value.path) focusView();
+  };
   const mayLeave = () => !questionOf(form) || confirm(questionOf(form));
   const content = (close, leave) => html`
     <div class="stack">

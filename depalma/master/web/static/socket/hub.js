@@ -1,6 +1,6 @@
 // Between the tabs and the socket: watches each view once, however many tabs show it, and shares the sign-in.
 //
-// From a tab: {stored: token} once, {token} at sign-in and sign-out, {paths} that it shows, {taken} after each list.
+// From a tab: {stored: token} once, {token, reason} to sign in or out, {paths} that it shows, {taken} after each list.
 // To a tab: lists of {session}, {status}, {path, data} and {path, problem}. One list is under way at a time, and the
 // next has only the latest of each: nothing piles up for a tab that is slow or frozen.
 
@@ -101,7 +101,7 @@ function show(port, paths) {
 
 export function attach(port) {
   port.onmessage = ({ data }) => {
-    if ("token" in data) setSession(data.token);
+    if ("token" in data) setSession(data.token, data.reason);
     else if (data.stored && !session.token) setSession(data.stored);
     if (data.paths) show(port, data.paths);
     if (data.taken && tabs.has(port)) {

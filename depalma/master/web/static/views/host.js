@@ -1,7 +1,6 @@
 // One host: its load, its tasks, what happened to it, and taking it out of service.
 
-import { post } from "../core/api.js";
-import { capital, count, number, percent, size } from "../core/format.js";
+import { capital, count, number, percent, size, time } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href, navigate } from "../core/router.js";
@@ -12,22 +11,28 @@ import { Card, Facts, Figure, loaded, Page, tags, when } from "../parts/layout.j
 import { Marks } from "../parts/marks.js";
 import { HostState, wordOf } from "../parts/state.js";
 
+const NEVER = "never";
+
 /** Only the answer to a drain has these problems, so the host's page would never show them. */
 const leavesData = ({ check }) => check === "data" || check === "held";
 
-function drain({ name, drain_reason: present }) {
+function drain({ name, drain_reason: present, deadline_at: end }) {
   const again = present != null;
+  const otherwise = end ? `Empty: it stays ${time(end)}. “${NEVER}”: tasks may finish.` : "Empty: tasks may finish.";
+  const timeOf = (deadline) => (deadline === NEVER ? "" : deadline);
+  const keeps = (deadline) => Boolean(end) && !deadline;
   return {
     title: again ? `Change the drain of ${name}` : `Drain ${name}`,
     verb: again ? "Change drain" : "Drain",
     fields: [
       { name: "reason", label: "Reason", value: present },
-      { name: "deadline", key: "deadline_s", label: "Deadline", hint: "From now, such as 30m. Empty: tasks may finish." },
+      { name: "deadline", key: "deadline_s", label: "Deadline", time: true, hint: `From now, such as 30m. ${otherwise}` },
     ],
-    command: (values) => ctl("host", "drain", name, flags(values)),
+    command: ({ reason, deadline }) =>
+      ctl("host", "drain", name, flags({ reason, deadline: timeOf(deadline), "keep-deadline": keeps(deadline) })),
     request: ({ reason, deadline }) => ({
       path: `/v1/hosts/${name}/drain`,
-      body: { reason, deadline_s: deadline || null },
+      body: { reason, deadline_s: timeOf(deadline) || null, keep_deadline: keeps(deadline) },
     }),
     outcome: ({ state, running, problems = [] }) => ({
       message: `${name} gets no new tasks. It is ${state}${running ? `, with ${count(running, "task")} left` : ""}.`,
@@ -39,12 +44,9 @@ function drain({ name, drain_reason: present }) {
 const undrain = ({ name }) => ({
   title: `Undrain ${name}`,
   verb: "Undrain",
-  about: "The host takes tasks again whenever it is up.",
   command: () => ctl("host", "undrain", name),
-  async run() {
-    const { state } = await post(`/v1/hosts/${name}/undrain`);
-    return { message: `The drain of ${name} is over. Its state is “${wordOf(state)}”.` };
-  },
+  request: () => ({ path: `/v1/hosts/${name}/undrain` }),
+  outcome: ({ state }) => ({ message: `The drain of ${name} is over. Its state is “${wordOf(state)}”.` }),
 });
 
 const lost = ({ name }) => ({
@@ -53,6 +55,7 @@ const lost = ({ name }) => ({
   about: "Do this only if the machine is off.",
   command: () => ctl("host", "lost", name),
   request: () => ({ path: `/v1/hosts/${name}/lost` }),
+  outcome: () => ({ message: `${name} counts as off.` }),
 });
 
 const remove = ({ name }) => ({

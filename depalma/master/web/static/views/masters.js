@@ -1,6 +1,5 @@
 // The masters: who leads, who lags, and the fail-overs and snapshots so far.
 
-import { post } from "../core/api.js";
 import { capital, count, dateTime, duration, NOTHING, number, size } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
@@ -16,9 +15,9 @@ import { PagedTable, Table } from "../parts/table.js";
 const transfer = ({ id }) => ({
   title: `Make ${id} the leader`,
   verb: "Make leader",
-  about: "The leader hands over. Running tasks go on.",
   command: () => ctl("master", "transfer", id),
-  run: () => post(path`/v1/masters/${id}/transfer`),
+  request: () => ({ path: path`/v1/masters/${id}/transfer` }),
+  outcome: () => ({ message: `${id} leads now.` }),
 });
 
 function Majority({ masters }) {

@@ -1,6 +1,5 @@
 // Whose turn it is, and the shares, limits and quotas that decide it.
 
-import { call } from "../core/api.js";
 import { count, duration, number, size } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
@@ -27,7 +26,8 @@ const setShare = ({ user, weight }) => ({
     },
   ],
   command: (values) => ctl("order", "share", user.startsWith("-") ? "--" : [], user, values.weight),
-  run: (values) => call("PUT", path`/v1/shares/${user}`, { weight: Number(values.weight) }),
+  request: (values) => ({ method: "PUT", path: path`/v1/shares/${user}`, body: { weight: Number(values.weight) } }),
+  outcome: (_, values) => ({ message: `${user} has the weight ${values.weight}.` }),
 });
 
 const SET_LIMIT = {
@@ -39,8 +39,12 @@ const SET_LIMIT = {
     { name: "limit", label: "At most", type: "number", hint: "Empty removes the limit." },
   ],
   command: ({ kind, name, limit }) => ctl("order", "limit", kind, name || "NAME", limit || "none"),
-  run: ({ kind, name, limit }) =>
-    call(limit ? "PUT" : "DELETE", path`/v1/limits/${kind}/${name}`, limit ? { limit: Number(limit) } : undefined),
+  request: ({ kind, name, limit }) => ({
+    method: limit ? "PUT" : "DELETE",
+    path: path`/v1/limits/${kind}/${name}`,
+    body: limit ? { limit: Number(limit) } : undefined,
+  }),
+  outcome: (_, { limit }) => ({ message: limit ? `The limit is ${count(Number(limit), "task")}.` : "The limit is lifted." }),
 };
 
 function Shares({ order, me }) {

@@ -2,7 +2,7 @@
 
 import { call } from "../core/api.js";
 import { html, useLayoutEffect, useState } from "../core/html.js";
-import { setToken } from "../core/live.js";
+import { setToken, useView } from "../core/live.js";
 import { href } from "../core/router.js";
 import { redeem } from "../core/sign-in.js";
 import { Field } from "../parts/actions.js";
@@ -49,6 +49,22 @@ export function SignIn({ reason }) {
         <${Problem} error=${error ?? (reason && { message: reason })} />
         <button class="primary" aria-disabled=${busy}>Sign in</button>
       </form>
+    </main>
+  `;
+}
+
+/** Stands in for the views after a link has failed, so that nobody takes the former sign-in for theirs. */
+export function RefusedLink({ reason, goOn }) {
+  const me = useView("/v1/whoami").data;
+  const name = me && (me.name || me.login || "the shared token");
+  return html`
+    <main class="sign-in">
+      <div class="card">
+        <h1>This link has not signed you in</h1>
+        <${Problem} error=${{ message: reason }} />
+        <p class="muted">This browser still has its former sign-in.</p>
+        <button class="primary" onClick=${goOn}>Go on${name && ` as ${name}`}</button>
+      </div>
     </main>
   `;
 }

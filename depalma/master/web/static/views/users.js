@@ -1,6 +1,5 @@
 // Users, their roles and their tokens.
 
-import { call, post } from "../core/api.js";
 import { count, dateTime, time } from "../core/format.js";
 import { html } from "../core/html.js";
 import { now, useView } from "../core/live.js";
@@ -18,7 +17,7 @@ const ROLE = {
   options: ["viewer", "user", "admin"],
   hint: "A viewer looks, a user runs jobs, an admin may do everything.",
 };
-const VALID = { name: "valid", label: "Token valid for", value: "365d", required: true };
+const VALID = { name: "valid", label: "Token valid for", value: "365d", required: true, time: true, hint: "Such as 30d or 1y." };
 const ALL = "all";
 
 const shownOnce = ({ name, token }) => ({ secret: token, message: `Give this token to ${name}.` });
@@ -28,7 +27,8 @@ const ADD = {
   verb: "Add",
   fields: [{ name: "name", label: "Name", required: true }, ROLE, VALID],
   command: ({ name, ...options }) => ctl("user", "add", name || "NAME", flags(options)),
-  run: ({ valid, ...user }) => post("/v1/users", { ...user, valid_s: valid }).then(shownOnce),
+  request: ({ valid, ...user }) => ({ path: "/v1/users", body: { ...user, valid_s: valid } }),
+  outcome: shownOnce,
 };
 
 const setRole = ({ name, role }) => ({
@@ -36,7 +36,8 @@ const setRole = ({ name, role }) => ({
   verb: "Change role",
   fields: [{ ...ROLE, value: role }],
   command: (values) => ctl("user", "set", name, flags(values)),
-  run: (values) => call("PATCH", path`/v1/users/${name}`, values),
+  request: (body) => ({ method: "PATCH", path: path`/v1/users/${name}`, body }),
+  outcome: (user) => ({ message: `${name} has the role ${user.role}.` }),
 });
 
 const newToken = ({ name }) => ({
@@ -44,17 +45,18 @@ const newToken = ({ name }) => ({
   verb: "New token",
   fields: [VALID],
   command: (values) => ctl("user", "token", name, flags(values)),
-  run: ({ valid }) => post(path`/v1/users/${name}/tokens`, { valid_s: valid }).then(shownOnce),
+  request: ({ valid }) => ({ path: path`/v1/users/${name}/tokens`, body: { valid_s: valid } }),
+  outcome: shownOnce,
 });
 
 const revoke = ({ name, tokens }) => ({
   title: `Revoke tokens of ${name}`,
   verb: "Revoke",
-  about: "Open pages, streams and shells end with their token.",
   danger: true,
   fields: [{ name: "id", label: "Token", value: ALL, options: [ALL, ...tokens.map(({ id }) => id)] }],
   command: ({ id }) => ctl("user", "revoke", name, id === ALL ? [] : id),
-  run: ({ id }) => call("DELETE", path`/v1/users/${name}/tokens` + (id === ALL ? "" : `?id=${id}`)),
+  request: ({ id }) => ({ method: "DELETE", path: path`/v1/users/${name}/tokens`, query: id === ALL ? {} : { id } }),
+  outcome: ({ revoked }) => ({ message: `${name} has lost ${count(revoked.length, "token")}.` }),
 });
 
 const remove = ({ name }) => ({
@@ -84,6 +86,7 @@ export default function Users({ me }) {
   const columns = [
     {
       title: "Name",
+      class: "long-name",
       cell: ({ name }) => html`
         <a href=${me.admin ? href("/audit", { person: name }) : href("/jobs", { user: name })}><b>${name}</b></a>
       `,

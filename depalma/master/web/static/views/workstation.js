@@ -1,7 +1,7 @@
 // A host as its owner sees it: who computes here, what that takes, and "not now".
 
-import { call, post } from "../core/api.js";
-import { count, duration, percent, size, sum, time } from "../core/format.js";
+import { post } from "../core/api.js";
+import { count, duration, exactDuration, percent, size, sum, time } from "../core/format.js";
 import { html, useState } from "../core/html.js";
 import { now, useView } from "../core/live.js";
 import { path } from "../core/router.js";
@@ -51,7 +51,8 @@ const editRules = ({ name, owner_policy: policy }) => ({
     {
       name: "idle_s",
       label: "After being idle for",
-      value: policy.idle_s,
+      value: policy.idle_s && exactDuration(policy.idle_s),
+      time: true,
       required: true,
       hint: "Such as 15m. 0: also while I work.",
     },
@@ -72,12 +73,12 @@ const editRules = ({ name, owner_policy: policy }) => ({
     },
   ],
   command: (values) => ctl("host", "set", name, flags({ owner: Object.entries(values).map((pair) => pair.join("=")) })),
-  run: ({ idle_s, cpu_percent, hours }) =>
-    call("PATCH", `/v1/hosts/${name}/owner`, {
-      idle_s,
-      cpu_percent: Number(cpu_percent),
-      hours,
-    }),
+  request: (values) => ({
+    method: "PATCH",
+    path: `/v1/hosts/${name}/owner`,
+    body: { ...values, cpu_percent: Number(values.cpu_percent) },
+  }),
+  outcome: () => ({ message: `${name} follows these rules now.` }),
 });
 
 function Rules({ host }) {
