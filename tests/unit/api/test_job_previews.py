@@ -249,6 +249,9 @@ async def test_a_retry_asks_before_it_revives_the_job_of_another(lab: Lab, bench
         ("drain h1 --deadline 0", {"checkpoint": "c", "user": "bob"}, True),
         ("drain h1", {"user": "bob"}, False),
         ("remove h2", {}, True),
+        ("revoke h2", {}, True),
+        ("pause h1 --remote", {}, True),
+        ("pause h1 --remote --for 1m", {}, False),
     ],
 )
 async def test_a_terminal_asks_before_a_host_loses_anything(lab: Lab, bench, questions, words, spec, asks) -> None:
@@ -257,6 +260,16 @@ async def test_a_terminal_asks_before_a_host_loses_anything(lab: Lab, bench, que
     bench.assign(bench.submit(**{"user": login_name(), **spec}), 0)
     await asyncio.to_thread(lab.ctl, "host", *words.split(), code=ABORTED * asks)
     assert len(questions) == asks
+
+
+@pytest.mark.parametrize("words", ["set NAME --role viewer", "revoke NAME", "remove NAME"])
+async def test_a_terminal_asks_before_the_last_administrator_goes(lab: Lab, bench, questions, words) -> None:
+    for name in ("ada", "bob"):
+        await bench.post("/v1/users", {"name": name, "role": "admin"}, 201)
+    await asyncio.to_thread(lab.ctl, "user", *words.replace("NAME", "bob").split())
+    assert questions == []
+    said = await asyncio.to_thread(lab.ctl, "user", *words.replace("NAME", "ada").split(), code=ABORTED)
+    assert "ada is the last administrator" in said
 
 
 async def test_a_drain_may_restart_other_jobs_than_it_has_shown_but_not_those_of_another_user(bench) -> None:
