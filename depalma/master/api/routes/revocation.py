@@ -71,7 +71,7 @@ async def revoke(api: Api, request: web.Request) -> web.StreamResponse:
 async def credentials(api: Api, request: web.Request) -> web.StreamResponse:
     """Gives a host its current token, the CA and perhaps a new certificate, if it proves itself by its host key."""
     asked: CredentialsRequest = _CREDENTIALS.decode(request, await read_body(request, PUBLIC_BODY_BYTES))
-    await api.services.barrier()
+    await api.services.barrier()  # again: the host may have been revoked while its body arrived
     certificate = ""
     if _proven(api, asked).identity.joined and asked.certificate_request:
         certificate = await host_certificate(api, asked.host, asked.certificate_request)
@@ -124,6 +124,6 @@ ROUTES = (
           query=READ_QUERY, returns=TrustView),
     Route("POST", "/v1/hosts/{host}/revoke", Permission.ADMIN, revoke, Mode.WRITE, "Revoke a stolen host",
           query=PREVIEW_QUERY | {"force"}, returns=HostRevoked),
-    Route("POST", "/v1/agent/credentials", Permission.ANYBODY, credentials, Mode.WRITE,
+    Route("POST", "/v1/agent/credentials", Permission.ANYBODY, credentials, Mode.READ,
           "Fetch the credentials of a host with its host key", body=_CREDENTIALS, returns=CredentialsAnswer),
 )  # fmt: skip
