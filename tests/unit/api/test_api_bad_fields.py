@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 PLACES = {
     "job": "1", "task": "1.0", "index": "1", "host": "h1", "group": "g", "master": "m1",
     "webhook": "w", "schedule": "s", "kind": "tag", "name": "t", "user": "ann", "visit": "k", "ticket": "k",
-    "program": "p", "digest": CHUNKED_SUFFIX.rjust(64, "0"),
+    "id": "s", "program": "p", "digest": CHUNKED_SUFFIX.rjust(64, "0"),
 }  # fmt: skip
 #: Parameters that any text fits.
 FREE_TEXT = frozenset(
