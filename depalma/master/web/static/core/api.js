@@ -64,7 +64,7 @@ async function attempt(path, options, onBytes, onHeartbeat) {
       return await inner(new Uint8Array(await counted(response, waitOn).arrayBuffer()));
     }
     clearTimeout(timer);
-    return { response, content: await (onBytes ? counted(response, onBytes) : response).arrayBuffer() };
+    return { response, content: await (onBytes ? counted(response, waitOn) : response).arrayBuffer() };
   } catch {
     return null;
   } finally {
