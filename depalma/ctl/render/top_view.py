@@ -269,7 +269,7 @@ def _queue(overview: OverviewJson, width: int) -> Text:
     text.append("QUEUE", "bold cyan")
     running = tasks.get("running", 0) + tasks.get("assigned", 0)
     parts = [("queued", tasks.get("queued", 0), "blue"), ("running", running, "cyan")]
-    others = ("held", *counts_of("success", "failure"))
+    others = ("held", *counts_of("success", "failure", "cut_short", "withdrawn"))
     parts += [(state, tasks.get(state, 0), STATE_STYLES[state]) for state in others]
     for state, number, style in parts:
         if number or state in ("queued", "running"):

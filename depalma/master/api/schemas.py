@@ -360,7 +360,7 @@ class Overview(Struct, frozen=True):
     jobs: dict[str, int]
     rates: RatesView
     events: list[EventView]
-    slots: int  #: of the hosts that take work, as the next
+    slots: int  #: those that are in use, or that a new job could get
     used_slots: float
 
 

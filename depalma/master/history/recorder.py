@@ -8,7 +8,7 @@ from depalma.master.history.database import HistoryRows
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.event_log import KEEP_EVENTS, EventRecord
 from depalma.master.state.queries.obstacles import public_reason
-from depalma.master.state.task_states import FAILURES
+from depalma.master.state.task_states import FAILURES, LOST
 
 #: The events that are kept, and what their marks say.
 _MARKED = {
@@ -76,8 +76,8 @@ class HistoryRecorder:
             if record.first < first:
                 break
             if record.refs:
-                if record.kind == "task.finished" and first and record.at > recent:
-                    ends.append(record.words)
+                if record.kind in ("task.finished", "task.lost") and first and record.at > recent:
+                    ends.append(record.words or bytes([LOST]) * len(record.refs))  # `task.lost` names no states.
             elif record.kind in _MARKED:
                 self.rows.marks.append(_mark(record))
                 if record.host:

@@ -68,7 +68,7 @@ class Summary(Struct, frozen=True, kw_only=True):
     jobs: dict[str, int]
     tasks: dict[str, int]
     hosts: dict[str, int]
-    slots: int  #: of the hosts that take work, as the next
+    slots: int  #: those that are in use, or that a new job could get
     used_slots: float
     finished_per_s: float
     submitted_per_s: float
@@ -154,7 +154,7 @@ class HistoryBins(Struct, frozen=True, kw_only=True):
     queued: list[float | None]
     slots: list[float | None]
     hosts_up: list[float | None]
-    finished: list[float | None]  #: tasks in the bin, as the next
+    finished: list[float | None]  #: tasks that have ended in the bin, but not those cancelled while they waited
     failed: list[float | None]
     peaks: dict[str, float]  #: the highest `running`, `queued` and `hosts_up` of the period
     exact_peaks: bool  #: False if a part of the period is only kept as means, so that a peak may have been higher

@@ -237,3 +237,10 @@ def test_keys_stay_within_the_tasks_and_the_lines_of_the_output() -> None:
     assert after_typing("\r\x1b[H", [job(1)], output).screen.scrolled == 5
     assert after_typing("\rq", [job(1)], output) == Reaction(Screen(1))
     assert after_typing("\rjcy", []) == Reaction(Screen())
+
+
+def test_the_queue_counts_the_tasks_of_every_end() -> None:
+    ends = {"succeeded": 1, "failed": 2, "lost": 3, "cancelled": 4, "pruned": 5}
+    snapshot = SNAPSHOTS["full"]._replace(overview=overview() | {"tasks": ends})
+    (queue,) = (line for line in lines_of(snapshot, 200, 60) if line.startswith("QUEUE"))
+    assert all(f"{number} {state}" in queue for state, number in ends.items())

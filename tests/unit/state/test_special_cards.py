@@ -42,7 +42,7 @@ def test_a_card_on_which_nobody_may_compute_gets_no_task(bench):
     job = bench.submit(2, gpus=1)
     bench.dispatch()
     assert given(job) == [(1, 0)]
-    assert "Prohibited" in next(statuses(host)).reason
+    assert "Prohibited" in next(statuses(bench.state, host)).reason
 
 
 @pytest.mark.parametrize("on_gpu", [{"gpu_memory_bytes": 6 * GIB}, {"gpus": 0.75}, {"gpus": 1, "memory_bytes": GIB}])

@@ -39,7 +39,8 @@ def _statuses(api: Api, hosts: list[Host]) -> Generator[None, None, list[GpuStat
     for host in with_gpus:
         problems = api.services.sessions.health.problems_of(host.name)
         problem = next((each.text for each in problems if each.check == "gpu"), "")
-        found += statuses(host, offers[host.name].closed_gpus(host.taken) if host.name in offers else (), problem)
+        busy = offers[host.name].closed_gpus(host.taken) if host.name in offers else ()
+        found += statuses(api.state, host, busy, problem)
         yield
     return found
 

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.hosts import Host
+from depalma.master.state.queue.eligibility import takes_new_jobs
 from depalma.master.state.queue.resource_requests import GPUS, gpu_share
 from depalma.model import AttemptRef, Load
 from depalma.model.machines.gpu_fractions import WHOLE
@@ -28,13 +29,13 @@ class GpuStatus(NamedTuple):
     reason: str = ""
 
 
-def statuses(host: Host, busy: Container[int] = (), problem: str = "") -> Iterator[GpuStatus]:
+def statuses(cluster: ClusterState, host: Host, busy: Container[int] = (), problem: str = "") -> Iterator[GpuStatus]:
     """Yields the status of each GPU of a host. The leader supplies those that other programs keep `busy`, and any
     `problem` with the driver.
     """
     offered = host.offered_gpus
-    if not problem and not host.takes_work:
-        problem = "its owner uses the host" if host.shown_state == "owner" else f"the host is {host.shown_state}"
+    if not problem and not takes_new_jobs(host, cluster.code_index):
+        problem = _why_closed(host)
     for gpu, card in enumerate(host.cards or [_UNKNOWN] * len(offered)):
         state: GpuState
         if card.is_missing:
@@ -53,6 +54,13 @@ def statuses(host: Host, busy: Container[int] = (), problem: str = "") -> Iterat
         else:
             state, reason = "free", ""
         yield GpuStatus(host, gpu, card, state, reason)
+
+
+def _why_closed(host: Host) -> str:
+    """Returns why a host takes no new job."""
+    if host.takes_work:
+        return "its agent is of the previous release" if host.is_outdated else "the host is behind the code log"
+    return "its owner uses the host" if host.shown_state == "owner" else f"the host is {host.shown_state}"
 
 
 def gpu_view(state: ClusterState, status: GpuStatus, load: Load) -> GpuView:

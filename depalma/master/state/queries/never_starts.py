@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import lru_cache
 
 from depalma.master.state.cluster_state import ClusterState
@@ -15,6 +15,7 @@ from depalma.master.state.queue.quotas import amount, holders_of, in_units, in_w
 from depalma.master.state.queue.resource_requests import ResourceRequest
 from depalma.master.state.steps import Steps
 
+_Finder = Callable[[list[Host], ResourceRequest], str]
 _MOST_KNOWN = 10_000
 _MOST_WARNINGS = 5
 
@@ -57,18 +58,23 @@ def never_warning(state: ClusterState, job: Job) -> str:
 
 def no_host_cause(state: ClusterState, request: ResourceRequest) -> str:
     """Returns why no host suits a request, whatever the hosts are doing now; empty if one does or may."""
+    return found_once(state, _find_cause, request)
+
+
+def found_once(state: ClusterState, find: _Finder, request: ResourceRequest) -> str:
+    """Returns what `find` says of all hosts and a request. It is asked again only after a host has changed."""
     state.host_index.begin(state.hosts)
     known = _known_causes(state.host_index, state.host_index.version)
-    if request not in known:
+    if (find, request) not in known:
         if len(known) >= _MOST_KNOWN:
             known.clear()
-        known[request] = _find_cause(list(state.hosts.values()), request)
-    return known[request]
+        known[find, request] = find(list(state.hosts.values()), request)
+    return known[find, request]
 
 
 @lru_cache(maxsize=1)
-def _known_causes(index: HostIndex, version: int) -> dict[ResourceRequest, str]:
-    """Returns the cache of `no_host_cause`. A change of any host raises `version`, which starts an empty cache."""
+def _known_causes(index: HostIndex, version: int) -> dict[tuple[_Finder, ResourceRequest], str]:
+    """Returns the cache of `found_once`. A change of any host raises `version`, which starts an empty cache."""
     return {}
 
 

@@ -7,18 +7,41 @@ from collections.abc import Generator, Mapping
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.hosts import Host
 from depalma.master.state.queries.fit_texts import OBSTACLES, fit_text, obstacle_of
-from depalma.master.state.queue.eligibility import fit_now
+from depalma.master.state.queries.never_starts import found_once
+from depalma.master.state.queue.eligibility import fit_now, lasting_misfits, misfit
 from depalma.master.state.queue.resource_requests import ResourceRequest
 from depalma.model.api.job_views import HostObstacle, Obstacle
 
 _RANKS = {name: rank for rank, name in enumerate(OBSTACLES)}
 _NAMED = 20
+_HOST_STATES = {"owner": "in use by its owner", "kicked": "set aside"}
 
 
 def public_reason(host: Host) -> str:
     """Returns the reason for a host's state that everybody may read. That of a lag may quote a command, so
     is hidden."""
     return "behind the code log" if host.shown_state in ("lagging", "kicked") else host.shown_reason
+
+
+def why_unusable(request: ResourceRequest, host: Host) -> str:
+    """Returns a clause on why a host of the right kind cannot take the request now."""
+    if host.takes_work:
+        return f"{host.name}: {fit_text(fit_now(request, host, host.slots), request, host)}"
+    text = f"{host.name} is {_HOST_STATES.get(host.shown_state, host.shown_state)}"
+    return f"{text} ({public_reason(host)})" if public_reason(host) else text
+
+
+def closed_hosts_reason(state: ClusterState, request: ResourceRequest) -> str:
+    """Returns why none of the hosts that suit a request takes it now, even if idle; empty if one does or none suits."""
+    return found_once(state, _find_closed, request)
+
+
+def _find_closed(hosts: list[Host], request: ResourceRequest) -> str:
+    variants = request.variants
+    if any(not misfit(each, host, host.slots) for host in hosts for each in variants):
+        return ""
+    suited = ((each, host) for host in hosts for each in variants if not lasting_misfits(each, host))
+    return next((why_unusable(*pair) for pair in suited), "")
 
 
 def obstacles(

@@ -10,15 +10,14 @@ from typing import NamedTuple
 from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.hosts import Host
 from depalma.master.state.jobs import Job
-from depalma.master.state.queries.fit_texts import fit_text
 from depalma.master.state.queries.never_starts import never_warning
-from depalma.master.state.queries.obstacles import public_reason
+from depalma.master.state.queries.obstacles import why_unusable
 from depalma.master.state.queries.placement_reasons import waiting_reason
 from depalma.master.state.queries.queue_position import jobs_ahead, reached_limits
 from depalma.master.state.queries.views import is_cancelled_by_failure, job_reason
 from depalma.master.state.queries.waits import installing_text
 from depalma.master.state.queue.dependencies import waiting_for
-from depalma.master.state.queue.eligibility import fit_now, lasting_misfits, misfit, tasks_beside
+from depalma.master.state.queue.eligibility import lasting_misfits, misfit, tasks_beside
 from depalma.master.state.queue.quotas import SLOTS, amount, holders_of, in_words
 from depalma.master.state.queue.resource_requests import GPUS, ResourceRequest
 from depalma.master.state.steps import Steps
@@ -33,7 +32,6 @@ _NAMED = 3
 _SEARCHED = 20
 #: A task keeps coming back after so many returns in a row, or after fewer that faults have caused.
 _MANY_RETURNS, _MANY_SETBACKS = 5, 2
-_HOST_STATES = {"owner": "in use by its owner", "kicked": "set aside"}
 
 
 class Verdict(NamedTuple):
@@ -141,7 +139,7 @@ def _by_hosts(state: ClusterState, job: Job, withheld: Mapping[str, str]) -> Ste
     for host in list(state.hosts.values()):
         fitting = [request for request in job.request.variants if not misfit(request, host, host.slots)]
         if not fitting and not unusable and any(not lasting_misfits(each, host) for each in job.request.variants):
-            unusable = _why_unusable(job.request, host)
+            unusable = why_unusable(job.request, host)
         for request in fitting:
             used = host.used - state.nested.lent_slots(state.jobs, host)
             free = tasks_beside(request, host, host.slots, used, host.taken)
@@ -171,14 +169,6 @@ def _by_hosts(state: ClusterState, job: Job, withheld: Mapping[str, str]) -> Ste
             f"Job {job.id} waits for {needed}, now held by {_jobs_text(state, job, in_the_way)}.", in_the_way
         )
     return Verdict(f"Job {job.id} waits for a host: {unusable or 'there is none yet'}.")
-
-
-def _why_unusable(request: ResourceRequest, host: Host) -> str:
-    """Returns a clause on why a host of the right kind cannot take the request now."""
-    if host.takes_work:
-        return f"{host.name}: {fit_text(fit_now(request, host, host.slots), request, host)}"
-    text = f"{host.name} is {_HOST_STATES.get(host.shown_state, host.shown_state)}"
-    return f"{text} ({public_reason(host)})" if public_reason(host) else text
 
 
 def _scarcest(request: ResourceRequest, host: Host, tasks: int) -> str:

@@ -13,6 +13,7 @@ from depalma.master.state.completions import FinishedTask
 from depalma.master.state.hosts import Host
 from depalma.master.state.jobs import Attempt, Job
 from depalma.master.state.queries.never_starts import never_warning
+from depalma.master.state.queries.obstacles import closed_hosts_reason
 from depalma.master.state.queries.placement_reasons import (
     reuse_line,
     suspended_reason,
@@ -47,8 +48,8 @@ from depalma.model.task_states import WAITING_STATES
 from depalma.model.text.amounts import counted
 
 __all__ = [
-    "code_standing", "code_view", "command_of", "host_view", "job_cause", "job_reason", "job_view", "task_cause",
-    "task_view", "task_views",
+    "checkpoint_view", "code_standing", "code_view", "command_of", "host_view", "job_cause", "job_reason", "job_view",
+    "task_cause", "task_view", "task_views",
 ]  # fmt: skip
 _CAUSE_CHARACTERS = 300
 _AWAITS_ROOM = "has ended, and waits for room in the store"
@@ -72,12 +73,12 @@ def job_view(state: ClusterState, job: Job, quotes: Quotes = NO_QUOTES) -> JobVi
         code_index=job.code_index,
         tasks=job.counts(),
         exit_code=job.exit_code,
-        reason=job_reason(job, quotes) if job.is_final or job.cancelled else waiting_reason(state, job, quotes),
+        reason=job_reason(job, quotes) if job.is_final or job.cancelled else _why_job_waits(state, job, quotes),
         open=job.open,
         removed=job.removed,
         command=command_of(spec),
         submitted_by=job.submitted_by,
-        checkpoint=_checkpoint_view(state, job, job.first),
+        checkpoint=checkpoint_view(state, job, job.first),
         never_starts=bool(never_warning(state, job)),
         progress=job_progress(state, job),
         cause=job_cause(job),
@@ -92,6 +93,13 @@ def job_view(state: ClusterState, job: Job, quotes: Quotes = NO_QUOTES) -> JobVi
         cancelled_for=job.cancelled_for,
         calls=job.calls,
     )
+
+
+def _why_job_waits(state: ClusterState, job: Job, quotes: Quotes) -> str:
+    """Returns in one line why tasks of a job wait; empty if they wait only for room or for their turn."""
+    reason = waiting_reason(state, job, quotes)
+    closed = closed_hosts_reason(state, job.request) if job.queued and not reason else ""
+    return f"waits for a host: {closed}" if closed else reason
 
 
 def command_of(spec: JobSpec) -> str:
@@ -171,7 +179,7 @@ def task_view(state: ClusterState, job: Job, index: int, quotes: Quotes = NO_QUO
     if (job.spec.memory_max_bytes or job.earlier_requests) and view.host:
         view = replace(view, alternative=0, memory_bytes=job.spec_of(view.alternative).memory_bytes)
     if job.resumption is not None:
-        checkpoint = _checkpoint_view(state, job, index)
+        checkpoint = checkpoint_view(state, job, index)
         view = replace(view, checkpoint=checkpoint, may_have_resumed=_may_have_resumed(job, index, view.attempt))
     if (array_index := job.array_index(index)) is not None:
         view = replace(view, array_index=array_index)
@@ -191,7 +199,7 @@ def _may_have_resumed(job: Job, index: int, attempt: int) -> bool:
     return versions is not None and versions.newest is not None
 
 
-def _checkpoint_view(state: ClusterState, job: Job, index: int) -> CheckpointView | None:
+def checkpoint_view(state: ClusterState, job: Job, index: int) -> CheckpointView | None:
     """Returns what users see of a task's checkpoints; None if it has none."""
     owner = checkpoint_owner(job, index)
     kept = job.resumption.checkpoints.get(owner) if job.resumption else None

@@ -84,6 +84,11 @@ def suits(request: ResourceRequest, host: Host) -> bool:
     return any(not misfit(each, host, host.slots, PASSING) for each in request.variants)
 
 
+def takes_new_jobs(host: Host, code_index: int) -> bool:
+    """Returns whether the host could run a job that asks for nothing, submitted at this index of the code log."""
+    return not misfit(ResourceRequest("", "", code_index, 0), host, host.slots)
+
+
 def fit_now(request: ResourceRequest, host: Host, slots: float) -> Fit:
     """Returns whether a task can start beside what runs on the host, of which tasks may now use `slots` slots."""
     if cause := misfit(request, host, host.slots):
