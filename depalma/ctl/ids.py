@@ -186,6 +186,16 @@ def job_id(session: CliSession, name: str) -> int:
     return int(JOB.with_ids(session, JOB.convert(name, None, None)))
 
 
+def only_task(session: CliSession, job: int, index: int | None, option: str) -> str:
+    """Returns the id of the task for an option: the named one, or the job's only one. Errors: click.UsageError."""
+    if index is not None:
+        return f"{job}.{index}"
+    tasks = session.run(job_routes.task_page(job, {"limit": 2}))["tasks"]
+    if len(tasks) != 1:
+        raise click.UsageError(f"job {job} has several tasks: {option} takes one, such as {job}.0")
+    return tasks[0]["id"]
+
+
 def tasks(
     session: CliSession, job: int, index: int | None, *, state: str | None = None, page_size: int = job_routes.PAGE
 ) -> Iterator[TaskViewJson]:

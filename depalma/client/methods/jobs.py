@@ -338,6 +338,30 @@ class JobHandleMethods:
         return (yield from fetch_checkpoint(f"{self.id}.{index}", directory, force=force, version=version))
 
     @api_method
+    def files(self, index: int | None = None, *, checkpoint: int | None = None) -> ApiCall[dict[str, int]]:
+        """Returns the size in bytes of each file that the cluster stores of a task (default: the first), by its name.
+
+        These are its result files or, with `checkpoint`, those of that version, in whatever state the task is.
+        `tasks()[index].checkpoint.versions` has the versions. Links are left out. Errors: Rejected (no_checkpoint).
+        """
+        if index is None:
+            index, _ = yield from self._indices()
+        found = yield from job_reports.task_files(f"{self.id}.{index}", checkpoint)
+        return {file["name"]: file["size_bytes"] for file in found["files"]}
+
+    @api_method
+    def read_file(
+        self, name: str, index: int | None = None, *, checkpoint: int | None = None, limit_bytes: int | None = None
+    ) -> ApiCall[bytes]:
+        """Returns one of the files that `files` lists, or its first `limit_bytes`, without fetching the others.
+
+        Errors: Rejected (not_found, no_checkpoint).
+        """
+        if index is None:
+            index, _ = yield from self._indices()
+        return (yield from job_reports.task_file(f"{self.id}.{index}", name, checkpoint, limit_bytes))
+
+    @api_method
     def tasks(self, state: str | None = None) -> ApiCall[list[TaskView]]:
         """Returns its tasks, by index."""
         return (yield from calls.tasks(self.id, state))

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from depalma.client.http.transport import segment
 from depalma.client.routes.jobs import PAGE, task_path
-from depalma.client.routes.plain import get, get_unless_refused
+from depalma.client.routes.plain import ask, get, get_unless_refused
 from depalma.errors import Rejected
 
 if TYPE_CHECKING:
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     )
 
 _RANKING_PATH = "/v1/ranking"
+_PAGE_FILES = 10_000
 
 
 def _path(job_id: int | str, report: str) -> str:
@@ -97,9 +98,21 @@ def timeline(job_id: int | str, bins: int) -> ApiCall[TimelineJson]:
     return get(_path(job_id, "timeline"), {"bins": bins})
 
 
-def task_files(task: str) -> ApiCall[TaskFilesJson]:
-    """Returns the names and sizes of a task's output files."""
-    return get(f"{task_path(task)}/files")
+def task_files(task: str, checkpoint: int | None = None) -> ApiCall[TaskFilesJson]:
+    """Returns the names and sizes of all stored files of a task, or of those in a version of its checkpoint."""
+    found: TaskFilesJson = {"files": [], "links": {}, "more": True}
+    while found["more"]:
+        query = {"checkpoint": checkpoint, "offset": len(found["files"]) + len(found["links"]), "limit": _PAGE_FILES}
+        page: TaskFilesJson = yield from get(f"{task_path(task)}/files", query)
+        found["files"] += page["files"]
+        found["links"] |= page["links"]
+        found["more"] = page["more"]
+    return found
+
+
+def task_file(task: str, name: str, checkpoint: int | None = None, limit: int | None = None) -> ApiCall[bytes]:
+    """Returns one of the files that `task_files` lists, or its first `limit` bytes."""
+    return (yield from ask(f"{task_path(task)}/file", {"name": name, "checkpoint": checkpoint, "limit": limit})).body
 
 
 def packed_outputs(job_id: int) -> ApiCall[list[TaskOutputsJson]]:

@@ -20,7 +20,7 @@ from depalma.client.transfers import blobs, host_files
 from depalma.common.files import merging, names, task_files
 from depalma.errors import ArchiveError, Rejected
 from depalma.model import Payload, TaskView
-from depalma.model.data.checkpoints import CheckpointView, VersionView
+from depalma.model.data.checkpoints import CheckpointView, VersionView, lacking_version
 from depalma.model.data.manifests import chunk_hash, is_chunked
 from depalma.model.data.path_claims import inputs_problem
 from depalma.model.jobs import DataVersion
@@ -125,8 +125,7 @@ def version_in(checkpoint: CheckpointView, number: int, task: str) -> VersionVie
     for version in checkpoint.versions:
         if version.version == number:
             return version
-    kept = ", ".join(str(version.version) for version in checkpoint.versions)
-    raise Rejected(f"task {task} has no version {number}; these are kept: {kept}", code="no_checkpoint")
+    raise Rejected(lacking_version(task, number, checkpoint.versions), code="no_checkpoint")
 
 
 def _view_of(task: str) -> ApiCall[TaskView]:

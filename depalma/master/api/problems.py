@@ -38,6 +38,7 @@ STATUS: dict[str, int] = {
     "output_gone": 404,
     "log_unavailable": 404,
     "no_result": 404,
+    "no_checkpoint": 404,
     "method_not_allowed": 405,
     "body_timeout": 408,
     "rejected": 409,

@@ -102,6 +102,12 @@ class VersionView(Struct, frozen=True, kw_only=True):
     digest: str  #: of its archive, which has the task's named outputs below `.depalma-outputs`
 
 
+def lacking_version(task: str, number: int, versions: Iterable[VersionView]) -> str:
+    """Says that a task's checkpoint has no version of this number, and which ones it has."""
+    kept = ", ".join(str(version.version) for version in versions)
+    return f"task {task} has no version {number}; " + (f"these are kept: {kept}" if kept else "none is kept")
+
+
 class CheckpointView(Struct, frozen=True, kw_only=True):
     """The newest version of a task's checkpoint, and all that are kept."""
 

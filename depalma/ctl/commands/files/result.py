@@ -17,7 +17,7 @@ from depalma.client.jobs.graph_steps import not_one_job, step_of
 from depalma.client.routes import job_reports
 from depalma.client.routes import jobs as job_routes
 from depalma.ctl import failures, ids
-from depalma.ctl.command import command
+from depalma.ctl.command import command, refuse_other_options
 from depalma.ctl.commands.files.checkpoint import fetch_checkpoints
 from depalma.ctl.commands.files.result_code import save_code
 from depalma.ctl.option_values import Whole
@@ -48,6 +48,7 @@ _SAVED_COLUMNS: Sequence[Column[Mapping[str, str]]] = (
         "depalmactl result 42 --output results/  # also while it runs, or if it failed",
         "depalmactl result 42 --merge --output all/",
         "depalmactl result 42 --checkpoint",
+        "depalmactl result 42.7 --checkpoint-version 3 --file config.json",
         "depalmactl result 42 --code",
         "depalmactl result 42.7",
         "depalmactl result last -o json",
@@ -60,6 +61,7 @@ _SAVED_COLUMNS: Sequence[Column[Mapping[str, str]]] = (
 @click.option("--attempt", type=Whole(1), metavar="N", help="With --output: the files that an earlier attempt left.")
 @click.option("--checkpoint", is_flag=True, help="Get the newest checkpoint, into --output DIR or checkpoint-JOB.")
 @click.option("--checkpoint-version", type=Whole(1), metavar="N", help="Get that version instead, with its outputs.")
+@click.option("--file", "file_name", metavar="NAME", help="Print one file that `show --report files` lists.")
 @click.option("--code", is_flag=True, help="Get the code that ran, with its lock, into --output DIR or code-JOB.")
 @click.option("--force", is_flag=True, help="Replace files of the same names in the directory.")
 @click.option("--raw", is_flag=True, help="Write the pickled value of one task as it is.")
@@ -75,6 +77,7 @@ def result(
     attempt: int | None,
     checkpoint: bool,
     checkpoint_version: int | None,
+    file_name: str | None,
     code: bool,
     force: bool,
 ) -> None:
@@ -93,7 +96,7 @@ def result(
     in the current directory too.
     """
     if isinstance(target, ids.Graph):
-        if folder is None or raw or attempt or checkpoint or checkpoint_version or code:
+        if folder is None or raw or attempt or checkpoint or checkpoint_version or code or file_name:
             raise click.UsageError(f"{not_one_job(target.name, target.steps)}. --output DIR saves the files of all")
         directory = Path(checked_output(folder))
         _get_steps(session, target.steps, directory, merge=merge, everything=everything, force=force)
@@ -102,6 +105,10 @@ def result(
     number = ids.job_id(session, job)
     if merge and (folder is None or index is not None or attempt or checkpoint or checkpoint_version or code or raw):
         raise click.UsageError("--merge is for the files of a whole job: result JOB --merge --output DIR")
+    if file_name is not None:
+        refuse_other_options(click.get_current_context(), "--file", "--checkpoint", "--checkpoint-version")
+        _print_file(session, ids.only_task(session, number, index, "--file"), file_name, checkpoint, checkpoint_version)
+        return
     if code:
         save_code(session, number, folder, force=force)
         return
@@ -135,7 +142,7 @@ def result(
     if force:
         raise click.UsageError("--force replaces files: add --output DIR")
     if raw:
-        sys.stdout.buffer.write(_fetch(session, _only_task(session, number, index)))
+        sys.stdout.buffer.write(_fetch(session, ids.only_task(session, number, index, "--raw")))
         sys.stdout.buffer.flush()
         return
     tell_directories(session, {"id": number, "warnings": [], "failure": None})
@@ -153,6 +160,15 @@ def result(
         print_document(session, values if index is None else values[0])
     if bad:
         sys.exit(failures.FAILED)
+
+
+def _print_file(session: CliSession, task: str, name: str, of_checkpoint: bool, version: int | None) -> None:
+    """Writes one stored file of a task to stdout: a result, or one of its checkpoint, by default of the newest."""
+    if of_checkpoint and version is None:
+        newest = session.run(job_routes.task(task))["checkpoint"]
+        version = newest["version"] if newest else 1  # The master then says why there is none.
+    sys.stdout.buffer.write(session.run(job_reports.task_file(task, name, version)))
+    sys.stdout.buffer.flush()
 
 
 def _get_steps(
@@ -300,16 +316,6 @@ def _print_saved(session: CliSession, directory: Path, rows: Sequence[Mapping[st
         session.narrate(clean(f"saved the files of {whose} in {directory}"))
     else:
         show_rows(session, rows, _SAVED_COLUMNS, key="task")
-
-
-def _only_task(session: CliSession, job: int, index: int | None) -> str:
-    """Returns the id of the task for `--raw`: the named one, or the job's only one. Errors: click.UsageError."""
-    if index is not None:
-        return f"{job}.{index}"
-    tasks = session.run(job_routes.task_page(job, {"limit": 2}))["tasks"]
-    if len(tasks) != 1:
-        raise click.UsageError(f"job {job} has several tasks: --raw takes one, such as {job}.0")
-    return tasks[0]["id"]
 
 
 def _fetch(session: CliSession, task: str) -> bytes:

@@ -98,19 +98,18 @@ def timeline(session: CliSession, job: str, rows: int) -> None:
     _show(session, found, bins, [_field("time", moment, right=False), *map(_field, names)], "time")
 
 
-def files(session: CliSession, target: ids.Target) -> None:
-    """List the result files of a job or a task."""
+def files(session: CliSession, target: ids.Target, version: int | None) -> None:
+    """List the result files of a job or a task, or the files in a version of a task's checkpoint."""
     job, index = ids.job_id(session, target[0]), target[1]
-    if index is not None:
-        found = session.run(job_reports.task_files(f"{job}.{index}"))
+    if index is not None or version:
+        task = ids.only_task(session, job, index, "--checkpoint-version")
+        found = session.run(job_reports.task_files(task, version))
         show_rows(
             session, found["files"], [_field("name", right=False), _field("size_bytes", size, "SIZE")], key="name"
         )
         for name, target_name in found["links"].items():
             session.narrate(clean(f"{name} is a link to {target_name}"))
-        if found["more"]:
-            session.warn(f"these are only the first {len(found['files']):,} files")
-        if offer := offer_of(session, session.run(job_routes.task(f"{job}.{index}"))):
+        if not version and (offer := offer_of(session, session.run(job_routes.task(task)))):
             session.warn(f"this list lacks what the task has left on its host: {offer}")
         return
     tasks = session.run(job_reports.packed_outputs(job))

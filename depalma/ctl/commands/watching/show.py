@@ -84,6 +84,7 @@ _FILTERED_TASK_COLUMNS: Sequence[Column[TaskWithParameters]] = (
         "depalmactl show 42 --tasks failed  # which tasks failed, and why",
         "depalmactl show 42 57 --sort -val/acc -o csv  # compare two sweeps",
         "depalmactl show last --report usage",
+        "depalmactl show 42.7 --report files --checkpoint-version 3",
     ),
 )
 @click.option(
@@ -105,6 +106,7 @@ _FILTERED_TASK_COLUMNS: Sequence[Column[TaskWithParameters]] = (
 )
 @report.FIRST
 @report.COUNT
+@click.option("--checkpoint-version", type=Whole(1), metavar="N", help="List the files of that version instead.")
 @OUTPUT_WITH_CSV
 @click.argument("target", type=ids.TargetsType(), metavar="JOB[.TASK]")
 @click.argument("more", type=ids.JOBS, nargs=-1, metavar="[JOB…]")
@@ -118,6 +120,7 @@ def show(
     sort: str | None,
     limit: int | None,
     topic: str | None,
+    checkpoint_version: int | None,
     **range_of_map: int | None,
 ) -> None:
     """Show a job or a task: what it asked for, what it uses, and why it waits or failed.
@@ -136,14 +139,17 @@ def show(
         raise click.UsageError(f"{'--tasks' if state else f'--report {topic}'} takes one job, and prints no CSV")
     if topic != "map":
         refuse_without(ctx, "--report map", "--first", "--count")
+    if topic != "files":
+        refuse_without(ctx, "--report files", "--checkpoint-version")
     if topic not in (None, "progress"):
         refuse_without(ctx, "--report progress", "--sort")
     if topic or sort:
-        refuse_other_options(
-            ctx, "--report" if topic else "--sort", "--sort", "--limit", "--first", "--count", "--output"
-        )
+        allowed = ("--sort", "--limit", "--first", "--count", "--checkpoint-version", "--output")
+        refuse_other_options(ctx, "--report" if topic else "--sort", *allowed)
     if is_comparison or sort or topic == "progress":
         _compare(session, targets, sort or "", limit)
+    elif topic == "files":
+        report.files(session, targets[0], checkpoint_version)
     elif topic:
         _show_report(session, topic, targets[0], limit, range_of_map)
     elif index is not None:
@@ -169,9 +175,7 @@ def _show_report(
     """Prints the table of `show --report TOPIC`."""
     job, index = target
     rows = min(max(2, limit or _ROWS), report.MOST_ROWS)
-    if topic == "files":
-        report.files(session, target)
-    elif topic == "argument":
+    if topic == "argument":
         report.argument(session, target)
     elif index is not None:
         raise click.UsageError(f"this table is about all tasks: give the job, {job}, instead of one task")

@@ -11,7 +11,7 @@ import { Download } from "./download.js";
 import { Card, Empty, loaded, Notes } from "./layout.js";
 import { isImage, Preview } from "./preview.js";
 import { FAILED, failedTasks, statesOf } from "./state.js";
-import { Choice, Onward } from "./table.js";
+import { Choice, offsetOf, Onward } from "./table.js";
 
 // A master has to unpack an archive to list it. For a large one, that waits until somebody asks.
 const LARGE_BYTES = 64 * 1024 * 1024;
@@ -28,7 +28,8 @@ async function partsOf({ size_bytes, read }, onBytes) {
 }
 
 /** `parameter` is where the address names the chosen file. */
-function FileList({ task, files, more, query, parameter }) {
+function FileList({ task, version, files, more, query, parameter }) {
+  const whose = version ? `version ${version} of task ${task}` : `task ${task}`;
   if (!files.length) return html`<${Empty}>There are no files to show.<//>`;
   const chosen = files.find(({ name }) => name === query[parameter]) ?? files.find(({ name }) => isImage(name)) ?? files[0];
   const entry = (file) => html`
@@ -40,7 +41,7 @@ function FileList({ task, files, more, query, parameter }) {
       <${Download}
         class="plain"
         aria-label="Download ${file.name}"
-        of="${parameter} ${task}"
+        of="${parameter} ${whose}"
         name=${file.name}
         read=${(onBytes) => partsOf(file, onBytes)}
       />
@@ -48,7 +49,7 @@ function FileList({ task, files, more, query, parameter }) {
   `;
   return html`
     <div class="files">
-      <ul aria-label="Files of task ${task}">${files.map(entry)}</ul>
+      <ul aria-label="Files of ${whose}">${files.map(entry)}</ul>
       <${Preview} key=${chosen.name} file=${chosen} />
     </div>
     ${more && html`<p class="note">There may be more files. The command above gets all of them.</p>`}
@@ -60,19 +61,23 @@ const linkNotes = (links) => [
   ...(links.length > MAX_PROBLEMS ? [`The command above gets all ${number(links.length)} links.`] : []),
 ];
 
-function Browser({ task, packedBytes, query }) {
+/** The result files of a task, or those of the version `checkpoint`. */
+export function StoredFiles({ task, checkpoint, packedBytes, query }) {
   const [wanted, setWanted] = useState(packedBytes < LARGE_BYTES);
-  const view = useFetched(wanted && `/v1/tasks/${task}/files`);
+  const parameter = checkpoint ? "saved" : "file";
+  const offset = offsetOf(`${parameter}_from`);
+  const view = useFetched(wanted && `/v1/tasks/${task}/files`, { checkpoint, offset: offset || null });
   if (!wanted)
     return html`<${Empty}><button onClick=${() => setWanted(true)}>List the files (${size(packedBytes)})</button><//>`;
   const read = async (name, limit, onBytes) =>
-    new Blob([await bytesOf(withQuery(`/v1/tasks/${task}/file`, { name, limit }), onBytes)]);
+    new Blob([await bytesOf(withQuery(`/v1/tasks/${task}/file`, { name, limit, checkpoint }), onBytes)]);
   const readable = (file) => ({ ...file, read: (...how) => read(file.name, ...how) });
   const show = ({ files, links, more }) => html`
-    <${FileList} task=${task} files=${files.map(readable)} more=${more} query=${query} parameter="file" />
+    <${FileList} task=${task} version=${checkpoint} files=${files.map(readable)} query=${query} parameter=${parameter} />
+    <${Onward} name="${parameter}_from" next=${more ? offset + files.length + Object.keys(links).length : null} />
     <${Notes} notes=${linkNotes(Object.entries(links))} />
   `;
-  return loaded(view, show);
+  return loaded(view.pending ? {} : view, show);
 }
 
 /** The files are listed once, and again when the `key` of this component changes. */
@@ -143,11 +148,10 @@ const FilesCard = ({ id, children }) => html`
 `;
 
 export function TaskFiles({ task, query }) {
-  const stored = task.outputs ?? (task.finished_at && task.checkpoint);
-  if (!stored) return null;
+  if (!task.outputs) return null;
   return html`
     <${FilesCard} id=${task.id}>
-      <${Browser} key=${task.attempt} task=${task.id} packedBytes=${stored.size_bytes ?? 0} query=${query} />
+      <${StoredFiles} key=${task.attempt} task=${task.id} packedBytes=${task.outputs.size_bytes ?? 0} query=${query} />
     <//>
   `;
 }
@@ -161,10 +165,10 @@ export function JobFiles({ job, query }) {
   return html`
     <${FilesCard} id=${job.id}>
       <div class="row apart">
-        <${Choice} name="of" label="Task" options=${options} value=${task} resets=${[]} />
+        <${Choice} name="of" label="Task" options=${options} value=${task} resets=${["file_from"]} />
         <${Onward} name="files" next=${data.more ? data.tasks.at(-1)?.index : null} />
       </div>
-      ${task && html`<${Browser} key=${task} task=${task} packedBytes=${size_bytes} query=${query} />`}
+      ${task && html`<${StoredFiles} key=${task} task=${task} packedBytes=${size_bytes} query=${query} />`}
     <//>
   `;
 }

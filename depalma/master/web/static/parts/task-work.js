@@ -1,6 +1,7 @@
 // What a task has produced: its curves, its output and its files.
 
 import { html, useRef } from "../core/html.js";
+import { CheckpointFiles } from "./checkpoint.js";
 import { TaskCurves } from "./curves.js";
 import { Output } from "./output.js";
 import { LiveFiles, TaskFiles, TaskLeftFiles } from "./result-files.js";
@@ -19,6 +20,7 @@ export function TaskWork({ job, task, query }) {
     <${Output} task=${task} query=${query} />
     ${isRunning && html`<${LiveFiles} key=${task.attempt} task=${task} query=${query} />`}
     <${TaskFiles} task=${task} query=${query} />
+    <${CheckpointFiles} task=${task} query=${query} />
     ${!job.removed && html`<${TaskLeftFiles} task=${task} query=${query} />`}
     ${!curvesFirst && curves}
   `;

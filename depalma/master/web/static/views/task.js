@@ -7,7 +7,7 @@ import { useView } from "../core/live.js";
 import { href } from "../core/router.js";
 import { ctl } from "../core/text.js";
 import { ActionButton } from "../parts/actions.js";
-import { checkpointFact } from "../parts/checkpoint.js";
+import { checkpointFact, CheckpointFiles } from "../parts/checkpoint.js";
 import { gpuUseText } from "../parts/gpu-use.js";
 import { elapsed } from "../parts/job-columns.js";
 import { Card, Facts, hostLink, loaded, momentLink, Notice, Page, taskLink, Warnings, when } from "../parts/layout.js";
@@ -96,7 +96,7 @@ export default function Task({ id, query, me }) {
       <//>
     `}
     ${job && !readable && html`<${Notice} tone="idle" icon="lock">You may not read the output of this job.<//>`}
-    ${readable && task.attempt > 0 && html`<${TaskWork} job=${job} task=${task} query=${query} />`}
+    ${readable && html`<${task.attempt > 0 ? TaskWork : CheckpointFiles} job=${job} task=${task} query=${query} />`}
     <div class="columns">
       <${Attempts} task=${task} />
       <${Details} task=${task} readable=${readable} />
