@@ -26,7 +26,11 @@ MOVING = {
         "since": "of the state",
     },
     "/v1/data": {"hosts": "only those that are connected"},
-    "/v1/gpus": {"busy_percent": "measured now", "memory_used_bytes": "measured now"},
+    "/v1/gpus": {
+        "busy_percent": "measured now", "memory_used_bytes": "measured now",
+        "state": "away until an agent of this release connects; the holders and their shares are compared",
+        "reason": "of the state", "free_share": "of the state", "states": "of the state",
+    },
     "/v1/groups": {"free_slots": "only of hosts that are connected"},
     "/v1/code/status": {"state": "as of /v1/hosts"},
     "/v1/order": {"usage_s": "of users: grows while tasks run, and is forgotten by and by"},
@@ -137,6 +141,8 @@ def differences(expected: Any, found: Any, where: str = "") -> Iterator[str]:
                 yield from differences(value, [found["shell"], "-c", found["line"]], f"{where} {name}")
             elif name == "absent" and found.get("withdrawn_by"):
                 continue  # Since 0.8, no host lacks an entry of the code log that a rollback has passed over.
+            elif name == "reason" and not value and found.get(name, "").startswith("waits for a host: "):
+                continue  # Since 0.8, a job says so if no host takes it now.
             elif name in found:
                 if name == "command" and value == _without_quotes(found[name]):
                     continue
