@@ -10,9 +10,12 @@ from depalma.errors import DepalmaError
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
 
+#: These requests only bring the files that a write is going to name. The masters free those that none has named.
+_UPLOADS = ("/v1/blobs", "/v1/attachments", "/v1/storage/spare")
+
 
 def dry_run(call: ApiCall[Any]) -> ApiCall[Any]:
-    """Returns the `Preview` of the call's first write, as JSON. Nothing is changed.
+    """Returns the `Preview` of the call's first write, as JSON. Files that it names are uploaded, and nothing else.
 
     Errors: those of the write; Rejected (bad_field) if it has no preview; ValueError if the call writes nothing.
     """
@@ -34,7 +37,7 @@ def _with_first_write(call: ApiCall[Any], digest: str | None) -> ApiCall[Any]:
         try:
             request = next(call)
             while True:
-                if mark and request.method != "GET":
+                if mark and request.method != "GET" and not request.path.startswith(_UPLOADS):
                     request, mark = request._replace(path=request.path + "?&"["?" in request.path] + mark), ""
                     if digest is None:
                         return (yield request._replace(raw=False, carry=None)).json()

@@ -53,7 +53,9 @@ class Caller(Struct, frozen=True, gc=False):
 
     def submits_as(self, wanted_user: str) -> str:
         """Returns the user who will own a job that this caller submits under the name `wanted_user`."""
-        return wanted_user if self.claims_names or wanted_user in self.submits_for else self.name
+        if self.claims_names:
+            return wanted_user or self.login
+        return wanted_user if wanted_user in self.submits_for else self.name
 
     def is_owner(self, user: str, submitted_by: str = "") -> bool:
         """Returns whether the caller owns a job or schedule with this user and submitter. Administrators own all."""

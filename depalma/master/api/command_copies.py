@@ -73,7 +73,8 @@ def with_values_of(
     if text is not None and not fills_quotes and _has_quoted_places(text, columns):
         if appends or count_places(unquoted_part(text), columns):
             raise ValueError(
-                "the values of a task would also replace the braces within quotes; ask for that, "
+                "the values of a task would also replace the braces within quotes; allow that with "
+                "fills_quotes (in the page: “Replace {} and {1} within quotes too”), "
                 "or write { } for braces that are to stay"
             )
         takes_values = False

@@ -222,7 +222,8 @@ class Api:
         caller, served = CALLER.get(), SERVED.get()
         if caller.may_end:  # The token may have ended while the request's body was arriving.
             self.access.confirm(caller, served.token)
-        if caller.claims_names or caller.role == "agent":
+        # With the shared token, a program names its user itself, and a browser has that of its sign-in.
+        if (caller.claims_names and not caller.login) or caller.role == "agent":
             return command
         return permitted(command, caller, self.state, served.request)
 

@@ -16,18 +16,25 @@ from itertools import islice
 from msgspec.structs import replace
 
 from depalma.common.event_loop import in_slices
-from depalma.master.api.context import Api
+from depalma.master.api.context import Api, now
 from depalma.master.api.job_actions import DONE
 from depalma.master.api.previews import digest_of, with_bound
+from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.handlers.job_changes import was_cancelled
 from depalma.master.state.jobs import Job
 from depalma.master.state.queries.dependent_jobs import Dependent, after_cancelling, after_retrying
+from depalma.master.state.queries.progress import limit_starts
+from depalma.master.state.queue.resource_requests import limits_attempts
 from depalma.master.state.steps import Steps, batches
 from depalma.master.state.task_states import FAILURES, SUCCEEDED
 from depalma.model.api.previews import Preview
 from depalma.model.data.each_file import lacks_tasks
+from depalma.model.submission.job_changes import JobChanges, changed_spec, requests_of
 from depalma.model.text.amounts import counted
 from depalma.model.text.id_lists import ids_text
+
+#: The id of its job, and its index.
+type Task = tuple[int, int]
 
 FEW = 10
 _NAME_CHARACTERS = 60
@@ -40,12 +47,16 @@ _FATES = {
 }
 
 
-async def preview_of(api: Api, action: str, jobs: Sequence[Job], obstacles: Mapping[int, str]) -> Preview:
+async def preview_of(
+    api: Api, action: str, jobs: Sequence[Job], obstacles: Mapping[int, str], changes: JobChanges | None = None
+) -> Preview:
     """Returns the preview of an action that changes these jobs, and leaves those with `obstacles` alone."""
     dependents: list[Dependent] = []
     if jobs and action in ("cancel", "retry"):
         dependents = await in_slices((after_cancelling if action == "cancel" else after_retrying)(api.state, jobs))
     preview = await in_slices(_preview(action, jobs, dependents, obstacles))
+    if changes is not None:
+        preview = await in_slices(_with_running_tasks(api.state, preview, jobs, changes))
     # A job that was shown as a mere dependent must not be acted on itself.
     numbers = [*(2 * job.id for job in jobs), *(2 * one.job.id + 1 for one in dependents)]
     return replace(preview, digest=await asyncio.to_thread(with_bound, preview.digest, numbers))
@@ -88,6 +99,31 @@ def _preview(
     return Preview(will=will, loses=loses, will_not=will_not, jobs=ids, digest=digest_of(action, matters))
 
 
+def _with_running_tasks(
+    state: ClusterState, preview: Preview, jobs: Sequence[Job], changes: JobChanges
+) -> Steps[Preview]:
+    """Adds what changes do to the tasks that run. Of all changes, only a time limit can end them."""
+    limit_s, at = changes.timeout_s or 0.0, now()
+    overdue: list[Task] = []
+    losers, has_other_resources, goes_on = set[int | str](), False, False
+    for job in jobs:
+        if job.running:
+            spec = changed_spec(job.spec, changes.given())
+            has_other_resources |= requests_of(spec) != requests_of(job.spec)
+            starts = limit_starts(state, job, at) if limit_s and limits_attempts(spec) else {}
+            late = [(job.id, index) for index, start in starts.items() if at - start >= limit_s]
+            goes_on |= len(late) < len(job.running)
+            if late:
+                overdue += late
+                losers.add(job.id if len(jobs) <= FEW else job.spec.user)
+        yield
+    will = ["Tasks that already run keep their resources."] * (has_other_resources and goes_on)
+    will += ["The time limit also holds for running tasks, and counts from their start."] * bool(limit_s and goes_on)
+    loses = [f"The running {tasks_named(overdue)} will be killed, for being over the new time limit."] * bool(overdue)
+    digest = digest_of(preview.digest, sorted(losers))
+    return replace(preview, will=preview.will + will, loses=preview.loses + loses, digest=digest)
+
+
 def _has_begun(job: Job) -> bool:
     """Returns whether cancelling a job would lose work. A sweep may have nothing on a host between two tasks."""
     return bool(job.running) or (job.total > 1 and job.started_at is not None)
@@ -122,6 +158,12 @@ def ids_named(ids: Iterable[int]) -> str:
     """Returns `job 3` or `jobs 4-14, 17`."""
     listed = _listed(ids)
     return f"job {listed}" if listed.isdigit() else f"jobs {listed}"
+
+
+def tasks_named(tasks: Sequence[Task]) -> str:
+    """Returns `task 3.0` or `tasks 3.0, 3.1`."""
+    names = ", ".join(f"{job}.{index}" for job, index in sorted(tasks)[:FEW])
+    return f"task{'s' * (len(tasks) > 1)} {names}" + f" and {len(tasks) - FEW:,} more" * (len(tasks) > FEW)
 
 
 def _listed(ids: Iterable[int]) -> str:

@@ -140,7 +140,7 @@ def permitted(command: AnyLogCommand, caller: Caller, state: ClusterState, reque
         return replace(command, spec=permitted_spec(command.spec, caller, request))
     given: Any = command
     fields = command.__struct_fields__
-    changes: dict[str, object] = {"by": caller.name[:200]} if "by" in fields else {}
+    changes: dict[str, object] = {"by": (caller.name or caller.login)[:200]} if "by" in fields else {}
     if "spec" in fields:
         changes["spec"] = permitted_spec(given.spec, caller, request)
     if "specs" in fields:
@@ -171,7 +171,7 @@ def permitted_spec(spec: JobSpec, caller: Caller, request: web.Request) -> JobSp
     if user and (logins := logins_of(request)) and normalised(user) not in logins:
         names = ", ".join((caller.name, *caller.submits_for))
         raise refusal(f"user: {user[:80]!a} given; this token submits only as {names}: leave the user out")
-    return replace(spec, user=caller.name)
+    return replace(spec, user=caller.submits_as(user))
 
 
 def _check_jobs(command: AnyLogCommand, caller: Caller, state: ClusterState) -> None:

@@ -90,6 +90,7 @@ class FailureReader:
             cause=task_cause(record)[:_TEXT_BYTES] or record.state,
             error_code=record.error_code,
             memory_bytes=job.spec_of(record.alternative).memory_bytes if record.host else 0,
+            ran_s=max(0.0, record.finished_at - (record.started_at or record.finished_at)),
             exit_code=record.exit_code,
             signal=record.signal,
             host=record.host,

@@ -69,11 +69,16 @@ class Forecaster:
     """Makes forecasts for the state of this moment, which it does not change."""
 
     def __init__(
-        self, state: ClusterState, hosts: Mapping[str, HostOffer], mean_s: Mapping[int, float], now: float
+        self,
+        state: ClusterState,
+        hosts: Mapping[str, HostOffer],
+        mean_s: Mapping[int, float],
+        now: float,
+        limits_s: Mapping[int, float] = {},
     ) -> None:
         self._state = state
         self._now = now
-        self._durations = TaskDurations(mean_s)
+        self._durations = TaskDurations(mean_s, limits_s)
         self._candidates = candidates_of(state, hosts)
         self._runs = {
             candidate.host.name: [

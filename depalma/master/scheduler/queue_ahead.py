@@ -51,9 +51,13 @@ class LimitedWork:
 
 
 class TaskDurations:
-    """How long tasks of jobs take: as measured, else as the log has it, else their time limit."""
+    """How long tasks of jobs take: as measured, else as the log has it, else their time limit, and never longer.
 
-    def __init__(self, measured_s: Mapping[int, float]) -> None:
+    `limits_s` has time limits that are tried in place of those of the jobs, by their ids.
+    """
+
+    def __init__(self, measured_s: Mapping[int, float], limits_s: Mapping[int, float] = {}) -> None:
+        self._limits_s = limits_s
         self._known_s: dict[int, float | None] = dict(measured_s)
 
     def of(self, job: Job) -> float:
@@ -61,9 +65,9 @@ class TaskDurations:
         if job.spec.pilots_of:  # Only its program knows how many calls are still to come.
             return inf
         if job.id not in self._known_s:
-            self._known_s[job.id] = job.done.lately_s(_LATEST) or job.spec.timeout_s or None
+            self._known_s[job.id] = job.done.lately_s(_LATEST) or None
         known = self._known_s[job.id]
-        return inf if known is None else known
+        return min(inf if known is None else known, self._limits_s.get(job.id, job.spec.timeout_s) or inf)
 
     def end(self, job: Job, began_at: float, now: float) -> float:
         """Returns when a task that began then ends; inf if nothing is known."""

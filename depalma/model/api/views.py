@@ -50,6 +50,7 @@ class TaskFailure(Struct, frozen=True, kw_only=True):
     named_argument: str = ""  #: `lr=0.1 wd=0` where `argument` has `_1=0.1 _2=0`
     error_code: str = ""  #: as in `TaskView`
     memory_bytes: int = 0  #: the limit that the attempt had; 0 = none
+    ran_s: float = 0.0  #: from the attempt's start to its end
 
 
 class Advice(Struct, frozen=True):

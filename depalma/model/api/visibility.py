@@ -183,7 +183,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     AttemptView: _seen_by(everybody="number host state started_at finished_at", readers="reason"),
     TaskFailure: _seen_by(
         readers="task state cause exit_code signal host command argument named_argument stderr stderr_file error_code "
-        "memory_bytes"
+        "memory_bytes ran_s"
     ),
     CheckpointView: _seen_by(
         readers="version committed_at size_bytes digest resumes_from is_last_state warnings versions"

@@ -39,7 +39,9 @@ def retry_with_higher_limit(job: Mapping[str, Any]) -> Advice | None:
     failure, asked = job.get("failure"), job.get("asked")
     if not failure or not asked or job.get("removed"):
         return None
-    minutes = ceil(2 * asked["timeout_s"] / 60)
+    limit_s, ran_s = asked["timeout_s"], failure.get("ran_s", 0.0)
+    # A task runs a little beyond its limit, and far beyond one that was lowered while it ran.
+    minutes = ceil(2 * (ran_s if 0 < 2 * limit_s <= ran_s else limit_s) / 60)
     if failure["state"] == "timed_out" and minutes:
         return _retry(job, "time", timeout=f"{minutes}m" if minutes % 60 else f"{minutes // 60}h")
     tried_bytes = failure.get("memory_bytes")

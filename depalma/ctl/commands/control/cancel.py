@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 import click
 
@@ -44,7 +45,7 @@ def cancel(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -
     for task in tasks if whole else ():  # An unknown task must fail before any job is cancelled.
         session.run(job_routes.task(task))
     cancelled = _cancel_jobs(session, whole, yes=yes) if whole else []
-    cancelled_tasks = session.run(job_control.cancel_tasks(tasks)) if tasks else []
+    cancelled_tasks = _cancel_tasks(session, tasks, yes=yes) if tasks else []
     done = {*cancelled, *cancelled_tasks}
     over = [name for name in (*sorted(whole), *tasks) if name not in done]
     if session.structured:
@@ -67,6 +68,12 @@ def _cancel_jobs(session: CliSession, jobs: list[int], *, yes: bool) -> list[int
             len(jobs) <= _MANY and not preview["affects_others"] and set(preview["jobs"]) <= set(jobs)
         ),
     )
+
+
+def _cancel_tasks(session: CliSession, tasks: list[str], *, yes: bool) -> list[str]:
+    """Cancels tasks, and returns those that were not over. It asks only about those of others."""
+    call, question = partial(job_control.cancel_tasks, tasks), f"Cancel {count(len(tasks), 'task')}?"
+    return confirmed(session, call, question, yes=yes, unless=lambda preview: not preview["affects_others"])
 
 
 def _say_cancelled(session: CliSession, names: Sequence[object], what: str) -> None:

@@ -134,6 +134,7 @@ def retry(session: CliSession, /, jobs: tuple[list[str], ...], yes: bool, **opti
 @click.option("--tag", "tags", multiple=True, metavar="TAG", help="Replace the tags. May be repeated.")
 @click.option("--no-tags", is_flag=True, help="Remove all tags.")
 @click.option("--no-keep", is_flag=True, help="Take back --keep.")
+@YES
 @_jobs(type=ids.JobsType("set"))
 @click.pass_obj
 def set_command(
@@ -145,11 +146,13 @@ def set_command(
     tags: tuple[str, ...],
     no_tags: bool,
     no_keep: bool,
+    yes: bool,
     **options: Any,
 ) -> None:
     """Change jobs that wait or run. --keep and --readers work for ended ones too.
 
-    A new time limit holds for running tasks too. New resources hold for the tasks that start from now on.
+    A new time limit holds for running tasks too, and at a terminal it asks before that kills any. New resources hold
+    for the tasks that start from now on.
     A value of 0 or '' lifts a limit, a repeated option replaces all earlier values, and --at can only bring a start
     forward. --keep waits until the files that ended tasks have left are stored, unless the job names its outputs.
     """
@@ -166,7 +169,7 @@ def set_command(
     resources = "cpus", "memory_bytes", "gpus", "gpu_memory_bytes", "gpu_model"
     only_new_tasks = changes is not None and not changes.keys().isdisjoint(resources)
     done = "changed (tasks that already run keep their resources)" if only_new_tasks else "changed"
-    _control(session, "set", jobs, done, fields, yes=True)  # It has no preview to ask from.
+    _control(session, "set", jobs, done, fields, yes=yes)
 
 
 def _control(

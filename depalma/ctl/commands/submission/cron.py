@@ -14,6 +14,7 @@ import click
 from depalma.client.connecting.login import login_name
 from depalma.client.routes import schedules, submissions
 from depalma.ctl.command import SubGroup
+from depalma.ctl.questions import YES, confirmed_if_lossy
 from depalma.ctl.render.output import Column, show_rows, show_value
 from depalma.ctl.render.text_format import ago, clean
 from depalma.ctl.session import CliSession
@@ -172,11 +173,12 @@ def show(session: CliSession, schedule: str) -> None:
 
 
 @cron.command("rm", examples=("depalmactl cron rm nightly",))
+@YES
 @click.argument("schedule", metavar="NAME")
 @click.pass_obj
-def remove(session: CliSession, schedule: str) -> None:
+def remove(session: CliSession, schedule: str, yes: bool) -> None:
     """Remove a schedule. The jobs that it has submitted are kept."""
-    session.run(schedules.remove(schedule))
+    confirmed_if_lossy(session, lambda: schedules.remove(schedule), "Remove it?", yes=yes)
     if session.structured or session.output == "name":
         show_value(session, {"name": schedule}, [], key="name")
     session.narrate(f"schedule {clean(schedule)}: removed")

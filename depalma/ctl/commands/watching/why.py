@@ -36,6 +36,7 @@ _IN_THE_WAY_ROWS = 5
 @click.option("--gpu-memory", "gpu_memory_bytes", type=MEMORY, help="Try with this much GPU memory.")
 @click.option("--gpu-model", metavar="MODEL", help="Try with this model of GPU ('': any).")
 @click.option("--group", metavar="GROUP", help="Try with this group of hosts ('': any host).")
+@click.option("--label", "labels", multiple=True, metavar="RULE", help="Try with these rules on labels ('': none).")
 @click.option("--hosts", type=Whole(1), metavar="N", help="Try on this many hosts at once.")
 @click.option("--priority", type=int, metavar="N", help="Try with this priority.")
 @click.option("--timeout", "timeout_s", type=DURATION, metavar="TIME", help="Try with this time limit.")
@@ -52,6 +53,7 @@ def why(session: CliSession, /, target: ids.Target | ids.Graph | None, verbose: 
     if isinstance(target, ids.Graph):
         target = str(graphs.telling_step(session, target.steps)), None
     job, task = target or (None, None)
+    what_if["labels"] = "\n".join(what_if["labels"]) if what_if["labels"] else None
     if (job is None or task is not None) and any(value is not None for value in what_if.values()):
         raise click.UsageError("name a whole job to try these options with, such as: why 42 --memory 8G")
     if job is None:

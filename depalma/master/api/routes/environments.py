@@ -35,8 +35,8 @@ async def check_image(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("POST", "/v1/environments/check", Permission.SUBMIT, check, Mode.WRITE,
+    Route("POST", "/v1/environments/check", Permission.SUBMIT, check, Mode.READ,
           "Ask which package servers the hosts cannot reach", body=_CHECK, returns=ClusterNeeds),
-    Route("POST", "/v1/images/check", Permission.SUBMIT, check_image, Mode.WRITE,
+    Route("POST", "/v1/images/check", Permission.SUBMIT, check_image, Mode.READ,
           "Ask whether the hosts can download a container image", body=_IMAGE, returns=ImageAnswer),
 )  # fmt: skip

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from aiohttp import web
 from msgspec import Raw, Struct
 from msgspec.structs import replace
@@ -9,18 +11,21 @@ from msgspec.structs import replace
 from depalma.common.event_loop import Slices, in_slices
 from depalma.master.api.context import Api, now
 from depalma.master.api.job_pinning import with_pinned_image, with_settled_directories
+from depalma.master.api.previews import PREVIEW_QUERY, ask_first, digest_of, refuse_if
 from depalma.master.api.problems import Problem, bad_field
-from depalma.master.api.request_parsing import BodyDecoder, GraphDecoder, idempotency_key
+from depalma.master.api.request_parsing import BodyDecoder, GraphDecoder, idempotency_key, query_flag
 from depalma.master.api.reuse_forecasts import forecasts
 from depalma.master.api.route import Mode, Permission, Route
 from depalma.master.api.submission import prepare_spec
 from depalma.master.state.commands import Applied, SubmitGraph
-from depalma.master.state.handlers.graphs import check_acyclic, graph_problem, job_label
+from depalma.master.state.handlers.graphs import check_acyclic, graph_problem, job_label, reference_problem
 from depalma.master.state.queries.never_starts import never_warnings
 from depalma.model import MAX_TASKS, JobSpec
+from depalma.model.api.previews import Preview
 from depalma.model.data.submit_directory import statement_of
 from depalma.model.protocols.results import SESSION_HEADER
 from depalma.model.submission.reuse import ReuseForecast
+from depalma.model.text.amounts import counted
 
 #: Each task takes memory on every master from its submission on, and the largest graph would take 100 GB.
 MAX_GRAPH_TASKS = 10 * MAX_TASKS
@@ -50,9 +55,10 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     # large graph is not checked and replicated twice.
     async with api.lock_of(request_id):
         known = api.state.dedup.peek("graph", request_id)
-        if known is None:
-            specs = await _prepared(api, request, await api.parsed(request, _GRAPH))
-            applied = await api.execute(SubmitGraph(request_id, specs, now()))
+        if known is None or query_flag(request, "dry_run"):
+            command = SubmitGraph(request_id, await _prepared(api, request, await api.parsed(request, _GRAPH)), now())
+            await ask_first(api, request, partial(_preview, api, command), "graph")
+            applied = await api.execute(command)
         else:
             await api.body(request)
             applied = Applied(known.value, api.state.version)
@@ -63,6 +69,14 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     created = GraphCreated(list(applied.value), await in_slices(never_warnings(api.state, applied.value)))
     created = replace(created, directories=_statements(api, created.ids))
     return api.reply(request, created, status=201, version=applied.version, headers=headers)
+
+
+async def _preview(api: Api, command: SubmitGraph) -> Preview:
+    tried = await api.tried(command)
+    assert isinstance(tried, SubmitGraph)
+    refuse_if(await in_slices(reference_problem(api.state, tried.specs)))
+    codes = set(map(api.state.code_index_for, tried.specs))
+    return Preview(will=[f"This submits {counted(len(tried.specs), 'new job')}."], digest=digest_of(codes))
 
 
 async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
@@ -109,7 +123,8 @@ async def _prepared(api: Api, request: web.Request, jobs: list[Raw]) -> tuple[Jo
 
 ROUTES = (
     Route("POST", "/v1/graphs", Permission.SUBMIT, submit, Mode.WRITE,
-          "Submit jobs that depend on each other, all or none", body=_GRAPH, returns=GraphCreated, status=201),
+          "Submit jobs that depend on each other, all or none", PREVIEW_QUERY, body=_GRAPH, returns=GraphCreated,
+          status=201),
     Route("POST", "/v1/graph-trials", Permission.SUBMIT, dry_run, Mode.READ,
           "Predict which tasks of a graph would run, and which would be reused", body=_GRAPH, returns=GraphTrial),
 )  # fmt: skip

@@ -13,7 +13,7 @@ from depalma.master.api.context import Api, now
 from depalma.master.api.job_actions import DONE, sort_out
 from depalma.master.api.job_previews import preview_of, refusals
 from depalma.master.api.permissions import refusal
-from depalma.master.api.previews import PREVIEW_QUERY, ask_first
+from depalma.master.api.previews import PREVIEW_QUERY, ask_first, refuse_if
 from depalma.master.api.problems import Problem, bad_field, shown
 from depalma.master.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.master.api.route import Mode, Permission, Route
@@ -31,10 +31,11 @@ from depalma.master.state.commands import (
 )
 from depalma.master.state.commands.base import no_such_job
 from depalma.master.state.handlers.job_changes import was_cancelled
-from depalma.master.state.handlers.job_control import lives, retry_problem
+from depalma.master.state.handlers.job_control import is_set_by, lives, retry_problem, set_problem, set_problem_of
 from depalma.master.state.queries.dependent_jobs import failed_before
 from depalma.master.state.queries.never_starts import never_warnings
 from depalma.master.state.snapshot.new_cluster import was_submitted
+from depalma.master.state.steps import listed
 from depalma.model import JobSpec
 from depalma.model.api.previews import Preview
 from depalma.model.submission.job_changes import JobChanges
@@ -186,6 +187,7 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
     )
     if not (wanted.changes and wanted.changes.keep):
         return await _done(api, request, "set", command)
+    await ask_first(api, request, lambda: _preview(api, "set", command), "set")
     kept_files, jobs = api.services.kept_files, list(wanted.jobs)
     only_keeps = wanted == JobsToSet(wanted.jobs, wanted.by, changes=JobChanges(keep=True))
     if only_keeps and all(map(kept_files.is_storing, jobs)):  # The caller waits for an earlier request.
@@ -279,7 +281,12 @@ async def _preview(api: Api, action: str, command: _Command) -> Preview:
                 raise Problem(wrong.code, wrong.message)
             if command.changes and lives(job) and obstacles.pop(job.id, None):  # It takes the changes all the same.
                 going.append(job)
-    return await preview_of(api, action, going, obstacles)
+    elif isinstance(command, SetJobs):
+        refuse_if(set_problem(command))
+        for wrong in await in_slices(listed(set_problem_of(state, command, job) for job in jobs.values())):
+            refuse_if(wrong)
+        going += [job for job in jobs.values() if is_set_by(command, job) and obstacles.pop(job.id, None)]
+    return await preview_of(api, action, going, obstacles, getattr(command, "changes", None))
 
 
 ROUTES = (
@@ -296,5 +303,5 @@ ROUTES = (
     Route("POST", "/v1/jobs/retry", Permission.CONTROL, retry, Mode.WRITE, "Run failed tasks of jobs again",
           PREVIEW_QUERY, body=_RETRY, returns=JobsChanged),
     Route("POST", "/v1/jobs/set", Permission.CONTROL, change, Mode.WRITE, "Change jobs that wait or run",
-          body=_SET, returns=JobsChanged),
+          PREVIEW_QUERY, body=_SET, returns=JobsChanged),
 )  # fmt: skip

@@ -16,7 +16,7 @@ from depalma.master.api.route import Mode, Permission, Route
 from depalma.master.api.routes.job_listing import MAX_PAGE
 from depalma.master.state.commands import RemoveJobs
 from depalma.master.state.handlers.submissions import removal_problem
-from depalma.master.state.queries.lasting_jobs import holder_text, kept_readers, kept_with_sources
+from depalma.master.state.queries.lasting_jobs import holder_text, is_kept, kept_readers, kept_with_sources
 from depalma.master.state.snapshot.new_cluster import was_submitted
 from depalma.master.state.steps import listed
 from depalma.model.api.previews import Preview
@@ -71,8 +71,8 @@ async def _preview(api: Api, wanted: JobsToRemove, planned: JobsRemoved) -> Prev
     if planned.shared_bytes:
         will.append(f"{size_text(planned.shared_bytes, short=True)} stay, since other jobs or data sets have them too.")
     loses = [f"{subject(group)} will lose all inputs, files, results and checkpoints." for group in groups]
-    if planned.kept:
-        loses.append(f"--keep was meant to protect {ids_named(planned.kept)}.")
+    if kept := [job for job in planned.kept if is_kept(api.state.jobs[job])]:
+        loses.append(f"--keep was meant to protect {ids_named(kept)}.")
     holders, lost = await in_slices(kept_readers(api.state, without=set(planned.removed))), dict[str, list[int]]()
     for job in filter(None, map(api.state.jobs.get, planned.kept)):
         for holder in holders.get(job.id, ()):

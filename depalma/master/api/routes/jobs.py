@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
+from depalma.common.event_loop import in_slices
 from depalma.master.api.context import Api, now
 from depalma.master.api.followers import count_of_follower
 from depalma.master.api.job_actions import with_actions
 from depalma.master.api.job_pinning import with_pinned_image, with_settled_directories
+from depalma.master.api.job_previews import subject
 from depalma.master.api.permissions import check_job, permitted_spec
+from depalma.master.api.previews import PREVIEW_QUERY, ask_first, digest_of, execute_as_shown, refuse_if
 from depalma.master.api.problems import Problem, bad_field, shown
 from depalma.master.api.request_parsing import BodyDecoder, idempotency_key, integer, query_choice, query_wait_s
 from depalma.master.api.reuse_forecasts import forecasts
@@ -28,6 +32,7 @@ from depalma.master.api.schemas import (
     WorkersToEnd,
 )
 from depalma.master.api.submission import check_spec, prepare_command, prepare_items, prepare_spec
+from depalma.master.api.submission_previews import first_line, submission_preview
 from depalma.master.api.views.function_jobs import function_jobs
 from depalma.master.api.views.job_details import with_details
 from depalma.master.api.views.lifetimes import find_lifetimes
@@ -36,13 +41,16 @@ from depalma.master.leader.shared_directories import choose_directory
 from depalma.master.leader.task_failures import with_failures
 from depalma.master.state.commands import AddTasks, CloseJob, SubmitJob
 from depalma.master.state.handlers.readers import readers_problem
+from depalma.master.state.handlers.submissions import addition_problem
 from depalma.master.state.jobs import Job
 from depalma.master.state.queries.never_starts import never_warnings
 from depalma.master.state.queries.views import job_view
 from depalma.master.state.queue.dependencies import jobs_after_problem
+from depalma.master.state.queue.sources import sources_problem
 from depalma.master.state.steps import at_once
 from depalma.model import JobSpec, JobView
 from depalma.model.api.cluster_views import TrialView
+from depalma.model.api.previews import Preview
 from depalma.model.api.quotes import Quotes
 from depalma.model.attempts.pilots import CallCounts
 from depalma.model.data.each_file import lacks_tasks
@@ -52,6 +60,7 @@ from depalma.model.output.advice import advice_for
 from depalma.model.protocols.results import SESSION_HEADER
 from depalma.model.submission.job_names import is_job_name
 from depalma.model.submission.reuse import ReuseForecast
+from depalma.model.text.amounts import counted
 from depalma.upgrades.stored_names import spec_as_stored
 
 
@@ -102,7 +111,19 @@ async def _id_in_path(api: Api, request: web.Request) -> int:
 
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     """Submits a job. Its `kind` is `command`, with `argv` or `line`, or `function`."""
-    return await submit_spec(api, request, await api.parsed(request, _SPEC))
+    spec = await api.parsed(request, _SPEC)
+    if request.query_string:
+        await ask_first(api, request, partial(_preview, api, request, spec), "submit")
+    return await submit_spec(api, request, spec)
+
+
+async def _preview(api: Api, request: web.Request, spec: JobSpec) -> Preview:
+    """Says what a job will run. Like a trial, it looks up no image: a form asks again whenever its user pauses."""
+    spec = await prepare_spec(spec, api.services.blobs)
+    line = "" if spec.script and len(spec.argv) == 1 else await first_line(api, spec)  # It would only name the script.
+    plan = await planned_job(api, request, spec)
+    refuse_if(await in_slices(sources_problem(api.state, plan[0], spec.sources, spec.count)))
+    return submission_preview(api, spec, plan, line)
 
 
 async def submit_spec(
@@ -146,7 +167,6 @@ async def directory_for(api: Api, request: web.Request) -> web.StreamResponse:
     check_spec(spec)
     if spec.submit_directory is None or not spec.submit_directory.path.startswith("/"):
         raise Problem("bad_field", "submit_directory: an absolute path is needed, with its inode and changed_at")
-    await api.services.barrier()
     spec, queries = spec_as_stored(spec, api.state), api.services.sessions.queries
     assert spec.submit_directory is not None
     user = spec.user if api.caller.proven else ""
@@ -247,7 +267,20 @@ async def add_tasks(api: Api, request: web.Request) -> web.StreamResponse:
     """Adds tasks to an open job. Their `arguments` are packed as by `depalma.items.pack`."""
     job_id = await _id_in_path(api, request)
     added: TasksToAdd = await api.parsed(request, _ADD)
-    first, version = await add_to(api, job_id, added, idempotency_key(request))
+    request_id = idempotency_key(request)
+
+    async def preview() -> Preview:
+        arguments = await prepare_items(added.arguments, added.count, api.services.blobs)
+        command = AddTasks(request_id, job_id, arguments, added.count, now(), added.sources)
+        await api.tried(command)
+        job = find_job(api, str(job_id))
+        refuse_if(await in_slices(addition_problem(api.state, job, command)))
+        will = f"{subject([job])} will get {counted(added.count, 'more task')}."
+        return Preview(will=[will], jobs=[job.id], digest=digest_of(job.id))
+
+    if request.query_string:
+        await ask_first(api, request, preview, "add_tasks")
+    first, version = await add_to(api, job_id, added, request_id)
     return api.reply(request, TasksAdded(first), version=version)
 
 
@@ -269,7 +302,15 @@ async def close(api: Api, request: web.Request) -> web.StreamResponse:
     """
     job_id = await _id_in_path(api, request)
     calls: CallCounts = await api.parsed(request, _CALLS, optional=True)
-    applied = await api.execute(CloseJob(idempotency_key(request), job_id, now(), calls if calls.is_final else None))
+    command = CloseJob(idempotency_key(request), job_id, now(), calls if calls.is_final else None)
+
+    def preview() -> Preview:
+        job = find_job(api, str(job_id))
+        if not job.open:
+            return Preview(will_not=[f"Job {job.id} is closed already."], digest=digest_of())
+        return Preview(will=[f"{subject([job])} will take no more tasks."], jobs=[job.id], digest=digest_of(job.id))
+
+    applied = await execute_as_shown(api, request, command, preview, "close")
     return api.reply(request, Empty(), version=applied.version)
 
 
@@ -287,18 +328,18 @@ async def end_workers(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("POST", "/v1/jobs", Permission.SUBMIT, submit, Mode.WRITE, "Submit a job", body=_SPEC, returns=JobCreated,
-          status=201),
+    Route("POST", "/v1/jobs", Permission.SUBMIT, submit, Mode.WRITE, "Submit a job", PREVIEW_QUERY, body=_SPEC,
+          returns=JobCreated, status=201),
     Route("POST", "/v1/trials", Permission.SUBMIT, dry_run, Mode.READ, "Predict where and when a job would start",
           body=_SPEC, returns=TrialView),
-    Route("POST", "/v1/directory-choices", Permission.SUBMIT, directory_for, Mode.WRITE,
+    Route("POST", "/v1/directory-choices", Permission.SUBMIT, directory_for, Mode.READ,
           "Ask whether a job can run in its caller's directory", body=_SPEC, returns=DirectoryChoice),
     Route("GET", "/v1/jobs/{job}", Permission.VIEW, or_archived(show, show_archived), Mode.READ,
           "Show a job, or wait for it", query=READ_QUERY | {"until"}, returns=JobView),
     Route("POST", "/v1/jobs/{job}/tasks", Permission.ENTER, add_tasks, Mode.WRITE, "Add tasks to an open job",
-          body=_ADD, returns=TasksAdded),
+          PREVIEW_QUERY, body=_ADD, returns=TasksAdded),
     Route("POST", "/v1/jobs/{job}/close", Permission.CONTROL, close, Mode.WRITE,
-          "Close an open job: it gets no more tasks", body=_CALLS, returns=Empty),
+          "Close an open job: it gets no more tasks", PREVIEW_QUERY, body=_CALLS, returns=Empty),
     Route("POST", "/v1/jobs/{job}/end-workers", Permission.CONTROL, end_workers, Mode.WRITE,
           "Wait until the workers of an executor or a client have exited", body=_END_WORKERS, returns=WorkersEnded),
 )  # fmt: skip

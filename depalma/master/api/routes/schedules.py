@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import datetime
+from functools import partial
 from typing import TYPE_CHECKING
 
 from aiohttp import web
@@ -10,6 +12,7 @@ from msgspec.structs import replace
 
 from depalma.master.api.context import Api, now
 from depalma.master.api.job_pinning import with_pinned_image, with_settled_directories
+from depalma.master.api.previews import PREVIEW_QUERY, ask_first, digest_of, execute_as_shown, refuse_if
 from depalma.master.api.problems import Problem, bad_field
 from depalma.master.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
@@ -17,10 +20,11 @@ from depalma.master.api.schemas import Empty
 from depalma.master.api.submission import prepare_spec
 from depalma.master.leader.timers import zone_of
 from depalma.master.state.commands import AddSchedule, RemoveSchedule
-from depalma.master.state.handlers.schedules import schedule_problem
+from depalma.master.state.handlers.schedules import new_schedule_problem, schedule_problem
 from depalma.master.state.queries.schedule_obstacles import schedule_obstacle
 from depalma.master.state.queries.views import command_of
 from depalma.model import JobSpec, ScheduleView
+from depalma.model.api.previews import Preview
 from depalma.model.data.submit_directory import statement_of
 from depalma.model.submission.cron import BadCron, parse, portable
 
@@ -71,8 +75,22 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
         command.request, wanted.name, spec, wanted.cron, wanted.zone, first_at, at, wanted.catch_up, wanted.overlap,
         wanted.by,
     )  # fmt: skip
+    await ask_first(api, request, partial(_preview_of_new, api, command), "schedule.add")
     applied = await api.execute(command)
     return api.reply(request, _view(api, _find(api, wanted.name)), status=201, version=applied.version)
+
+
+async def _preview_of_new(api: Api, command: AddSchedule) -> Preview:
+    tried = await api.tried(command)
+    assert isinstance(tried, AddSchedule)
+    refuse_if(new_schedule_problem(api.state, tried))
+    first = datetime.fromtimestamp(tried.first_at, zone_of(tried.zone))
+    will = f"{_subject(tried)} will submit its first job on {first:%Y-%m-%d at %H:%M} ({tried.zone})."
+    return Preview(will=[will], digest=digest_of(tried.name, tried.spec.user))
+
+
+def _subject(schedule: Schedule | AddSchedule) -> str:
+    return f"The schedule {schedule.name} of {schedule.spec.user or schedule.by or 'the shared token'}"
 
 
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
@@ -91,7 +109,17 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     """Removes a schedule; its jobs stay."""
-    applied = await api.execute(RemoveSchedule(idempotency_key(request), request.match_info["schedule"], now()))
+    command = RemoveSchedule(idempotency_key(request), request.match_info["schedule"], now())
+
+    def preview() -> Preview:
+        schedule = _find(api, command.name)
+        return Preview(
+            will=["Jobs that the schedule has submitted go on."],
+            loses=[f"{_subject(schedule)} will be removed, with its command."],
+            digest=digest_of(schedule.name, schedule.spec.user, schedule.created_at),
+        )
+
+    applied = await execute_as_shown(api, request, command, preview, "schedule.remove")
     return api.reply(request, Empty(), version=applied.version)
 
 
@@ -127,12 +155,12 @@ def _view(api: Api, schedule: Schedule) -> ScheduleView:
 
 
 ROUTES = (
-    Route("POST", "/v1/schedules", Permission.SUBMIT, add, Mode.WRITE, "Submit a job at fixed times", body=_ADD,
-          returns=ScheduleView, status=201),
+    Route("POST", "/v1/schedules", Permission.SUBMIT, add, Mode.WRITE, "Submit a job at fixed times", PREVIEW_QUERY,
+          body=_ADD, returns=ScheduleView, status=201),
     Route("GET", "/v1/schedules", Permission.VIEW, listing, Mode.READ, "List schedules", query=READ_QUERY,
           returns=ScheduleList),
     Route("GET", "/v1/schedules/{schedule}", Permission.VIEW, show, Mode.READ, "Show a schedule", query=READ_QUERY,
           returns=ScheduleView),
     Route("DELETE", "/v1/schedules/{schedule}", Permission.CONTROL, remove, Mode.WRITE,
-          "Remove a schedule; its jobs stay", returns=Empty),
+          "Remove a schedule; its jobs stay", PREVIEW_QUERY, returns=Empty),
 )  # fmt: skip

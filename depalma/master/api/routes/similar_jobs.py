@@ -27,10 +27,9 @@ from depalma.master.api.command_copies import (
 from depalma.master.api.context import Api
 from depalma.master.api.copied_software import check_software, completed_image_changes
 from depalma.master.api.edited_scripts import editable_text, with_edited_script
-from depalma.master.api.job_previews import ids_named
 from depalma.master.api.newer_inputs import checkpoint_option, warning_of_newer_inputs
 from depalma.master.api.permissions import may_copy, refusal
-from depalma.master.api.previews import PREVIEW_QUERY, ask_first, digest_of
+from depalma.master.api.previews import PREVIEW_QUERY, ask_first
 from depalma.master.api.problems import Problem
 from depalma.master.api.request_parsing import BodyDecoder
 from depalma.master.api.route import Mode, Permission, Route
@@ -39,26 +38,22 @@ from depalma.master.api.routes.jobs import find_job, planned_job, submit_spec, t
 from depalma.master.api.schemas import JobCreated
 from depalma.master.api.slurm_copies import fitted_to_image, fitted_to_slurm
 from depalma.master.api.submission import check_spec, prepare_command, prepare_payload
+from depalma.master.api.submission_previews import first_line, submission_preview
 from depalma.master.api.task_copies import chosen_arguments, first_argument, spec_of_task
 from depalma.master.api.views.job_details import input_names
 from depalma.master.blobs.attached import payloads_of_spec
 from depalma.master.state.jobs import Job
-from depalma.master.state.queue.awaited_ends import end_of
-from depalma.master.state.queue.dependencies import doomed
 from depalma.master.state.queue.gangs import checkpoint_owner
 from depalma.model import JobSpec
 from depalma.model.api.cluster_views import TrialView
 from depalma.model.api.previews import Preview
 from depalma.model.attempts.pilots import without_calls
-from depalma.model.data.each_file import giver_of, lacks_tasks, source_text
+from depalma.model.data.each_file import giver_of, lacks_tasks
 from depalma.model.data.submit_directory import needs_other_directory
 from depalma.model.jobs import OPTIONS, Dependency, checkpoint_dependency, merged_dependencies, script_of
 from depalma.model.software.images import IMAGE_COMMAND
-from depalma.model.submission.arrays import indices_of
 from depalma.model.submission.job_changes import changed_spec
 from depalma.model.submission.job_names import default_name
-from depalma.model.submission.typed_commands import line_of_task, typed_words
-from depalma.model.text.amounts import counted
 from depalma.model.text.names import with_normalised_names
 from depalma.upgrades.commands import with_columns_in
 
@@ -119,43 +114,17 @@ async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def _preview(api: Api, request: web.Request, copy: _Copy) -> CopyPreview:
-    """Says what the copy will run. Its digest covers that, its code, the number of tasks, and whether any runs."""
+    """Says what the copy will run."""
     spec, line = copy.spec, await _first_line(api, copy)
     script_text = await editable_text(api.services.blobs, copy.earlier) if spec.script else None
     if script_text is not None and len(spec.argv) == 1 and spec.arguments is None:
         line = ""  # It would only name the script.
     # An edited script is stored only by the submission, so nothing can be compared with it yet.
     is_comparable = spec.reuse and copy.wanted.script_text is None
-    planned, reuse = await planned_job(api, request, replace(spec, reuse=is_comparable))
-    doom = doomed(api.state, planned)
-    doubts = copy.note, copy.warning, doom and f"it will be cancelled at once: {doom}"
-    tasks = reuse.tasks if reuse else None if lacks_tasks(planned) else spec.count
-    is_all_reused = reuse is not None and reuse.reused == tasks
-    size = f"with a task for each file ({source_text(planned)})" if tasks is None else f"of {counted(tasks, 'task')}"
-    awaited = {one.job for one in planned.after if not end_of(api.state.jobs[one.job], one.task)}
-    will = [
-        f"This submits a new job {size}.",
-        f"It waits for {ids_named(awaited)}." if awaited else "",
-        _note_on_code(api, copy),
-        *(reuse.lines if reuse else ()),
-        "Nothing runs." if is_all_reused else line and _before_line(tasks, may_reuse=spec.reuse),
-    ]
-    return CopyPreview(
-        will=[*filter(None, will)],
-        line="" if is_all_reused else line,
-        will_not=[f"{text[0].upper()}{text[1:]}." for text in doubts if text],
-        digest=digest_of(line, typed_words(spec), spec.count, api.state.code_index_for(spec), is_all_reused),
-        like_words=await api.in_thread(partial(like_words, copy.earlier, spec)),
-        script_text=script_text,
-    )
-
-
-def _before_line(tasks: int | None, *, may_reuse: bool) -> str:
-    """Returns the words that lead to the line of the first task."""
-    unless = ", unless it is reused" * may_reuse
-    if tasks is None:
-        return f"Each task runs this, with its own file{unless}:"
-    return f"{'It' if tasks == 1 else 'The first task'} runs{unless}:"
+    plan = await planned_job(api, request, replace(spec, reuse=is_comparable))
+    preview = submission_preview(api, spec, plan, line, note=_note_on_code(api, copy), doubts=(copy.note, copy.warning))
+    words = await api.in_thread(partial(like_words, copy.earlier, spec))
+    return CopyPreview(**asdict(preview), like_words=words, script_text=script_text)
 
 
 def _note_on_code(api: Api, copy: _Copy) -> str:
@@ -168,10 +137,7 @@ async def _first_line(api: Api, copy: _Copy) -> str:
     """Returns what the first task of a copy runs, with its values written out. Errors: Problem."""
     spec = await prepare_command(copy.spec)
     # Nobody has checked yet that the caller may read a blob which it names.
-    if spec.kind != "command" or not spec.count or copy.wanted.changes.arguments is not msgspec.UNSET:
-        return ""
-    argument = await first_argument(api.services.blobs, spec)
-    return await api.in_thread(partial(line_of_task, spec, argument, indices_of(spec)[0]))
+    return await first_line(api, spec) if copy.wanted.changes.arguments is msgspec.UNSET else ""
 
 
 async def _copy(api: Api, request: web.Request) -> _Copy:

@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 import re
+from functools import partial
 
 from aiohttp import web
 from msgspec import Struct
 
+from depalma.common.event_loop import in_slices
 from depalma.master.api.context import Api, now
+from depalma.master.api.previews import PREVIEW_QUERY, ask_first, refuse_if
 from depalma.master.api.problems import bad_field
 from depalma.master.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.master.api.route import Mode, Permission, Route
+from depalma.master.api.task_previews import tasks_preview
 from depalma.master.state.commands import CancelTasks, PruneTasks
+from depalma.master.state.handlers.pruning import can_be_pruned, pruning_problem
+from depalma.master.state.handlers.task_cancellation import is_live, tasks_problem
+from depalma.model.api.previews import Preview
 
 #: Tasks of one request.
 MAX_TASKS = 10_000
@@ -54,10 +61,26 @@ async def _stop(api: Api, request: web.Request, kind: type[CancelTasks | PruneTa
     if len(wanted.by) > 200:
         raise bad_field("by", wanted.by, "up to 200 characters")
     tasks = tuple(dict.fromkeys(map(_parsed, wanted.tasks)))
-    applied = await api.execute(kind(idempotency_key(request), tasks, now(), wanted.by))
+    command = kind(idempotency_key(request), tasks, now(), wanted.by)
+    await ask_first(
+        api, request, partial(_preview, api, command), "prune_tasks" if kind is PruneTasks else "cancel_tasks"
+    )
+    applied = await api.execute(command)
     assert isinstance(applied.value, tuple | list)
     over = set(applied.value)
     return [f"{job}.{index}" for place, (job, index) in enumerate(tasks) if place not in over], applied.version
+
+
+async def _preview(api: Api, command: CancelTasks | PruneTasks) -> Preview:
+    api.permitted(command)
+    if isinstance(command, PruneTasks):
+        refuse_if(pruning_problem(api.state, command))
+        is_hit, fate = can_be_pruned, "be warned, and then ended for good"
+        why = "only a running task that is not being stopped can be pruned"
+    else:
+        refuse_if(tasks_problem(api.state, command))
+        is_hit, fate, why = is_live, "be cancelled", "a task that has ended cannot be cancelled"
+    return await in_slices(tasks_preview(api.state, command.tasks, is_hit, fate=fate, spared_because=why))
 
 
 def _parsed(text: str) -> tuple[int, int]:
@@ -68,8 +91,8 @@ def _parsed(text: str) -> tuple[int, int]:
 
 
 ROUTES = (
-    Route("POST", "/v1/tasks/cancel", Permission.CONTROL, cancel, Mode.WRITE, "Cancel single tasks", body=_CANCEL,
-          returns=TasksCancelled),
-    Route("POST", "/v1/tasks/prune", Permission.CONTROL, prune, Mode.WRITE, "Prune running tasks", body=_CANCEL,
-          returns=TasksPruned),
+    Route("POST", "/v1/tasks/cancel", Permission.CONTROL, cancel, Mode.WRITE, "Cancel single tasks", PREVIEW_QUERY,
+          body=_CANCEL, returns=TasksCancelled),
+    Route("POST", "/v1/tasks/prune", Permission.CONTROL, prune, Mode.WRITE, "Prune running tasks", PREVIEW_QUERY,
+          body=_CANCEL, returns=TasksPruned),
 )  # fmt: skip

@@ -60,6 +60,7 @@ _WHAT_IF = (
     "gpu_memory_bytes",
     "gpu_model",
     "group",
+    "labels",
     "priority",
     "timeout_s",
     "start_at",
@@ -87,6 +88,8 @@ def _changes(request: web.Request) -> dict[str, Any]:
     for name in filter(query.__contains__, _WHAT_IF):
         if name in ("group", "gpu_model"):
             changes[name] = text_of(query, name)
+        elif name == "labels":
+            changes[name] = tuple(filter(None, query[name].splitlines()))
         elif name.endswith(("_bytes", "_s")):
             changes |= quantity_fields(name, query[name])
         elif name in ("priority", "hosts"):
@@ -161,7 +164,8 @@ def _forecast(api: Api, job: Job, tried: Job, at: float) -> Forecast:
         return Forecast(None, "it keeps coming back to the queue")
     failing = failing_hosts(api, job)
     offers = {name: offer for name, offer in api.services.free_capacity().items() if name not in failing}
-    forecast = Forecaster(api.state, offers, api.services.rates.mean_s, at).start(tried)
+    limits_s = {job.id: tried.spec.timeout_s}  # It holds for the running tasks too.
+    forecast = Forecaster(api.state, offers, api.services.rates.mean_s, at, limits_s).start(tried)
     if forecast.at is not None and forecast.at <= at and installing_text(api.state, job):
         return Forecast(None, "it starts when its environment is installed")
     return forecast
@@ -169,7 +173,10 @@ def _forecast(api: Api, job: Job, tried: Job, at: float) -> Forecast:
 
 @with_job
 async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
-    """Explains why a job waits and when it may start. With resources in the query, answers as if it asked for those."""
+    """Explains why a job waits and when it may start. With resources in the query, answers as if it asked for those.
+
+    `labels` has one rule a line.
+    """
     changes = _changes(request)
     tried, state, at = _tried(job, changes), api.state, now()
     waits, forecast = job.queued > 0, _forecast(api, job, tried, at)

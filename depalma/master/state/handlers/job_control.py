@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from depalma.master.state.cluster_state import ClusterState
@@ -34,6 +35,8 @@ from depalma.master.state.queue.dependencies import settle_in_steps, watch
 from depalma.master.state.steps import Steps
 from depalma.model.attempts.pilots import without_calls
 from depalma.model.jobs import MAX_PRIORITY
+
+_LASTING = ("keep", "readers")
 
 
 @handler
@@ -69,38 +72,51 @@ def resume_jobs(state: ClusterState, command: ResumeJobs) -> Steps[Applied | Log
 @handler
 def set_jobs(state: ClusterState, command: SetJobs) -> Steps[Applied | LogCommandRejected]:
     """Changes jobs that live. Whether a job is kept, and who reads it, can also be changed after its end."""
-    given = {"priority": command.priority, "name": command.name, "tags": command.tags}
-    changes = {field: value for field, value in given.items() if value is not None} | _further_changes(command)
-    if not changes:
-        return bad_field("set", "nothing", "at least one of priority, name, tags")
-    wrong = range_problem("priority", command.priority or 0, -MAX_PRIORITY, MAX_PRIORITY)
-    wrong = wrong or text_problem("name", command.name or "") or tags_problem(command.tags or ())
-    if wrong:
+    changes = _all_changes(command)
+    if wrong := set_problem(command):
         return wrong
-
-    lasting = [field for field in changes if field in ("keep", "readers")]
-
-    def applies_to(job: Job) -> bool:
-        """Returns whether the job can be changed: an ended or cancelled one only in `keep` and `readers`."""
-        return lives(job) or bool(lasting)
-
-    def problem(job: Job) -> LogCommandRejected | None:
-        if job.removed and changes.get("keep"):
-            return LogCommandRejected("job_removed", f"the files of job {job.id} were removed, so nothing can be kept")
-        if 0 < len(lasting) < len(changes) and not lives(job):
-            return LogCommandRejected(
-                "bad_field", f"job {job.id} has ended, so only `keep` and `readers` can be changed; give nothing else"
-            )
-        return change_problem(state, job, changes, command.at) if command.changes and applies_to(job) else None
 
     def change(job: Job) -> bool:
         """Applies the changes, and always counts the job as changed."""
         change_job(state, job, changes, command.at)
         return True
 
+    problem, applies_to = partial(set_problem_of, state, command), partial(is_set_by, command)
     return (
         yield from _control(state, "set", command, change, "job.set", lambda _: _detail(changes), problem, applies_to)
     )
+
+
+def set_problem(command: SetJobs) -> LogCommandRejected | None:
+    """Refuses changes that no job could take."""
+    if not _all_changes(command):
+        return bad_field("set", "nothing", "at least one of priority, name, tags")
+    wrong = range_problem("priority", command.priority or 0, -MAX_PRIORITY, MAX_PRIORITY)
+    return wrong or text_problem("name", command.name or "") or tags_problem(command.tags or ())
+
+
+def set_problem_of(state: ClusterState, command: SetJobs, job: Job) -> LogCommandRejected | None:
+    """Refuses changes that this job cannot take."""
+    if not (command.changes and is_set_by(command, job)):
+        return None
+    changes = _all_changes(command)
+    if job.removed and changes.get("keep"):
+        return LogCommandRejected("job_removed", f"the files of job {job.id} were removed, so nothing can be kept")
+    if not lives(job) and any(field not in _LASTING for field in changes):
+        return LogCommandRejected(
+            "bad_field", f"job {job.id} has ended, so only `keep` and `readers` can be changed; give nothing else"
+        )
+    return change_problem(state, job, changes, command.at)
+
+
+def is_set_by(command: SetJobs, job: Job) -> bool:
+    """Returns whether a job can be changed: an ended or cancelled one only in `keep` and `readers`."""
+    return lives(job) or any(field in _LASTING for field in _further_changes(command))
+
+
+def _all_changes(command: SetJobs) -> dict[str, Any]:
+    given = {"priority": command.priority, "name": command.name, "tags": command.tags}
+    return {field: value for field, value in given.items() if value is not None} | _further_changes(command)
 
 
 def _further_changes(command: SetJobs | RetryJobs) -> dict[str, Any]:

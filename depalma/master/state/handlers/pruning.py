@@ -68,15 +68,13 @@ def prune_tasks(state: ClusterState, command: PruneTasks) -> Steps[Applied | Log
     """Marks those of the named tasks that are on hosts. One that is unknown, or in a gang, refuses all."""
     if known := state.dedup.find("prune_tasks", command.request):
         return Applied(known.value, state.version)
-    if wrong := tasks_problem(state, command):
+    if wrong := pruning_problem(state, command):
         return wrong
-    if gang := next((job for job, _ in command.tasks if state.jobs[job].spec.gang), None):
-        return LogCommandRejected("bad_field", f"tasks: those of job {gang} run in gangs, which can only be cancelled")
     marked: dict[int, list[int]] = {}
     spared = []
     for batch in batches(enumerate(command.tasks)):
         for place, (job_id, index) in batch:
-            if index in state.jobs[job_id].running and not _is_doomed(state.jobs[job_id], index):
+            if can_be_pruned(state.jobs[job_id], index):
                 marked.setdefault(job_id, []).append(index)
             else:
                 spared.append(place)
@@ -87,6 +85,20 @@ def prune_tasks(state: ClusterState, command: PruneTasks) -> Steps[Applied | Log
         yield
     state.dedup.keep("prune_tasks", command.request, tuple(spared), command.at)
     return Applied(tuple(spared), state.version)
+
+
+def pruning_problem(state: ClusterState, command: PruneTasks) -> LogCommandRejected | None:
+    """Refuses to prune a task that is unknown, or in a gang."""
+    if wrong := tasks_problem(state, command):
+        return wrong
+    if gang := next((job for job, _ in command.tasks if state.jobs[job].spec.gang), None):
+        return LogCommandRejected("bad_field", f"tasks: those of job {gang} run in gangs, which can only be cancelled")
+    return None
+
+
+def can_be_pruned(job: Job, index: int) -> bool:
+    """Returns whether a task is on a host, and is not being cancelled or pruned."""
+    return index in job.running and not _is_doomed(job, index)
 
 
 def _is_doomed(job: Job, index: int) -> bool:

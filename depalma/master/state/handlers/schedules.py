@@ -36,14 +36,8 @@ def add_schedule(state: ClusterState, command: AddSchedule) -> Applied | LogComm
     """Adds a schedule under a name of its own."""
     if known := state.dedup.find("schedule.add", command.request):
         return Applied(known.value, state.version)
-    if wrong := schedule_problem(command) or readers_problem(state, command.spec.readers):
+    if wrong := new_schedule_problem(state, command):
         return wrong
-    if command.name in state.schedules:
-        return LogCommandRejected("name_taken", f"there is a schedule {command.name} already")
-    if len(state.schedules) >= MAX_SCHEDULES:
-        return LogCommandRejected("too_many", f"there are {MAX_SCHEDULES} schedules, the most that there may be")
-    if not -1 <= command.spec.code_index <= state.code_index:
-        return bad_field("code_index", command.spec.code_index, f"-1 (newest) to {state.code_index}")
     spec = command.spec if command.spec.name else msgspec.structs.replace(command.spec, name=command.name)
     state.schedules[command.name] = Schedule(
         command.name, spec, command.cron, command.zone, command.first_at, command.at, command.by,
@@ -53,6 +47,19 @@ def add_schedule(state: ClusterState, command: AddSchedule) -> Applied | LogComm
     state.events.add("schedule.added", command.at, detail=detail)
     state.dedup.keep("schedule.add", command.request, None, command.at)
     return Applied(None, state.version)
+
+
+def new_schedule_problem(state: ClusterState, command: AddSchedule) -> LogCommandRejected | None:
+    """Refuses a schedule that is invalid, or that this cluster cannot take."""
+    if wrong := schedule_problem(command) or readers_problem(state, command.spec.readers):
+        return wrong
+    if command.name in state.schedules:
+        return LogCommandRejected("name_taken", f"there is a schedule {command.name} already")
+    if len(state.schedules) >= MAX_SCHEDULES:
+        return LogCommandRejected("too_many", f"there are {MAX_SCHEDULES} schedules, the most that there may be")
+    if not -1 <= command.spec.code_index <= state.code_index:
+        return bad_field("code_index", command.spec.code_index, f"-1 (newest) to {state.code_index}")
+    return None
 
 
 def schedule_problem(command: AddSchedule) -> LogCommandRejected | None:

@@ -111,9 +111,7 @@ def add_tasks(state: ClusterState, command: AddTasks) -> Steps[Applied | LogComm
     job = state.jobs.get(command.job)
     if job is None:
         return _unknown(command.job)
-    if wrong := _addition_problem(job, command):
-        return wrong
-    wrong = yield from sources_problem(state, job.spec, command.sources, command.count)
+    wrong = yield from addition_problem(state, job, command)
     if wrong:
         return wrong
     index = job.add_tasks(command.count, command.arguments)
@@ -125,12 +123,13 @@ def add_tasks(state: ClusterState, command: AddTasks) -> Steps[Applied | LogComm
     return Applied(index, state.version)
 
 
-def _addition_problem(job: Job, command: AddTasks) -> LogCommandRejected | None:
+def addition_problem(state: ClusterState, job: Job, command: AddTasks) -> Steps[LogCommandRejected | None]:
     """Refuses tasks that the job cannot take."""
     if not job.open:
         return LogCommandRejected("job_closed", f"job {job.id} is closed: no task can be added")
     wrong = range_problem("count", command.count, 1, MAX_TASKS - job.total)
-    return wrong or arguments_problem("arguments", command.arguments, command.count)
+    wrong = wrong or arguments_problem("arguments", command.arguments, command.count)
+    return wrong or (yield from sources_problem(state, job.spec, command.sources, command.count))
 
 
 @handler

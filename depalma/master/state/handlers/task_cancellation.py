@@ -30,7 +30,7 @@ def cancel_tasks(state: ClusterState, command: CancelTasks) -> Steps[Applied | L
     live: dict[int, list[int]] = {}
     over = []
     for place, (job_id, index) in enumerate(command.tasks):
-        if _is_live(state.jobs[job_id], index):
+        if is_live(state.jobs[job_id], index):
             live.setdefault(job_id, []).append(index)
         else:
             over.append(place)
@@ -68,7 +68,8 @@ def _end_gangs(job: Job, indices: list[int], reason: str) -> Iterable[int]:
     return (position for number in numbers for position in members(job, number))
 
 
-def _is_live(job: Job, index: int) -> bool:
+def is_live(job: Job, index: int) -> bool:
+    """Returns whether a task has not ended."""
     return job.states[index - job.first] not in FINAL_CODES
 
 
@@ -88,6 +89,19 @@ def requeue_tasks(state: ClusterState, command: RequeueTasks) -> Applied | LogCo
     """Marks running tasks for requeuing. The leader ends their attempts, and `finishing.py` queues them again."""
     if known := state.dedup.find("requeue_tasks", command.request):
         return Applied(known.value, state.version)
+    if wrong := requeue_problem(state, command):
+        return wrong
+    job = state.jobs[command.job]
+    indices = job.running if command.indices is None else command.indices
+    reason = f"queued again by {command.by}" if command.by else "queued again on request"
+    marked = sorted({index for index in indices if can_be_requeued(job, index)})
+    order_to_stop(state, job, marked, StopOrder("moved", reason))
+    state.dedup.keep("requeue_tasks", command.request, len(marked), command.at)
+    return Applied(len(marked), state.version)
+
+
+def requeue_problem(state: ClusterState, command: RequeueTasks) -> LogCommandRejected | None:
+    """Refuses to requeue the tasks of a job that is unknown or not restartable."""
     if wrong := text_problem("by", command.by):
         return wrong
     job = state.jobs.get(command.job)
@@ -95,9 +109,9 @@ def requeue_tasks(state: ClusterState, command: RequeueTasks) -> Applied | LogCo
         return no_such_job(command.job)
     if not job.spec.restartable:
         return LogCommandRejected("not_restartable", f"job {job.id} is not restartable, so its tasks cannot run again")
-    indices = job.running if command.indices is None else command.indices
-    reason = f"queued again by {command.by}" if command.by else "queued again on request"
-    marked = sorted({index for index in indices if index in job.running and not job.is_cancelled(index)})
-    order_to_stop(state, job, marked, StopOrder("moved", reason))
-    state.dedup.keep("requeue_tasks", command.request, len(marked), command.at)
-    return Applied(len(marked), state.version)
+    return None
+
+
+def can_be_requeued(job: Job, index: int) -> bool:
+    """Returns whether a task is on a host, and is not being cancelled."""
+    return index in job.running and not job.is_cancelled(index)

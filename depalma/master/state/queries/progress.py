@@ -149,10 +149,15 @@ def time_left_s(state: ClusterState, job: Job, now: float) -> float | None:
     """Returns the time until the first running task reaches its time limit; None if none will."""
     if not limits_attempts(job.spec) or len(job.running) == job.awaiting_room:
         return None
+    first = min(limit_starts(state, job, now).values())
+    return max(0, round(job.spec.timeout_s - max(0.0, now - first)))
+
+
+def limit_starts(state: ClusterState, job: Job, now: float) -> dict[int, float]:
+    """Returns for each running task the time from which a time limit counts."""
     starts = {index: attempt.started_at or now for index, attempt in job.running.items()}
     starts.update((sample.task, sample.counted_since) for sample in live_samples(state, job))
-    first = min(start for index, start in starts.items() if not job.running[index].awaits_room)
-    return max(0, round(job.spec.timeout_s - max(0.0, now - first)))
+    return {index: start for index, start in starts.items() if not job.running[index].awaits_room}
 
 
 def first_reporters(state: ClusterState, job: Job, most: int) -> Steps[list[int]]:
