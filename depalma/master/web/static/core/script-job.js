@@ -1,7 +1,7 @@
 // Makes a job of a command line or a script.
 
 import { dataUrl } from "./api.js";
-import { quote } from "./text.js";
+import { ctl, flags, quote } from "./text.js";
 
 // No program has this name, so an edited command that misses the script fails. `script` would be one.
 export const PASTED = "pasted-script";
@@ -19,12 +19,21 @@ export const hasDirectives = (text) => /^#(SBATCH|DEPALMA| \/\/\/ script)\b/m.te
  * Returns the fields of a job that runs the text. `file` is the name of the file that it came from, if any.
  * A browser cannot lock an environment as `--with` does, so each task installs the `packages` for itself.
  */
-export async function programOf(text, file, packages) {
+export async function programOf(text, file, packages = []) {
+  if (!text.trim()) throw new Error("Type a command, or open a script.");
   if (!isScript(text, file)) {
     const install = packages.length ? `pip install -q ${packages.map(quote).join(" ")} || exit; ` : "";
     return { line: install + text.trim() };
   }
   const name = (file || PASTED).replace(/[^\w.-]/g, "_").slice(-80);
-  const inline = (await dataUrl(new Blob([text]))).split(",")[1];
+  const inline = (await dataUrl(new Blob([file ? text : text.trimStart()]))).split(",")[1];
   return { argv: [name], script: { name, text: { inline }, packages } };
+}
+
+/** Returns the `depalmactl` command that begins with `words`, and runs the same program. `saved` is the file's text. */
+export function withProgram(words, { text = "", file, saved }, cwd) {
+  if (!isScript(text, file)) return ctl(words, "--", text.trim() || "COMMAND");
+  const command = ctl(words, flags({ "in-scratch": !cwd }), file || "-");
+  if (file) return text === saved ? command : ""; // No command runs edits that the file lacks.
+  return `${command} <<< ${quote(text.trim())}`;
 }

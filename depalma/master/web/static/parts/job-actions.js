@@ -1,7 +1,7 @@
 // What can be done to jobs.
 
 import { post } from "../core/api.js";
-import { capital, count, isoTime, number } from "../core/format.js";
+import { capital, count, isoTime, number, parseList } from "../core/format.js";
 import { ctl, flags } from "../core/text.js";
 import { choiceOfReaders } from "./actions.js";
 import { optionsForm, optionWords, parseOptions, REQUESTS } from "./job-options.js";
@@ -73,19 +73,40 @@ export function searchCommand({ q, ended_since: since, until, archive, ...filter
   return ctl("jobs", options, q?.startsWith("-") ? "--" : [], q || []);
 }
 
-/** All that a search finds, but for jobs submitted after `newest`: nobody has seen those. The dry run counts them. */
-export const controlFound = (verb, { search, newest }, done) => ({
+/**
+ * All that a search finds, but for the ids in `without`, and for jobs submitted after `newest`: nobody has seen those.
+ * The dry run counts them.
+ */
+export const controlFound = (verb, { search, newest }, without, done) => ({
   ...wording(verb, "selected jobs"),
-  command: () => searchCommand({ ...search, do: verb }),
-  request: () => ({ path: "/v1/jobs/bulk", body: { action: verb, search, newest } }),
+  command: () => (without.length ? "" : searchCommand({ ...search, do: verb })), // No command leaves jobs out.
+  request: () => ({ path: "/v1/jobs/bulk", body: { action: verb, search, newest, without } }),
   outcome({ changed, matched, not_done: warnings }) {
     done();
     return { message: `${number(changed)} of ${count(matched, "job")} were ${PAST[verb]}.`, warnings, failed: !changed };
   },
 });
 
-export const setJob = async (id, fields) =>
-  outcomeOf("set", [id], await post("/v1/jobs/set", { jobs: [id], ...fields }));
+/** The request and the outcome of an action that changes a job. `fieldsOf(values)` is null if nothing differs. */
+export const settingJob = (id, fieldsOf) => ({
+  request(values) {
+    const fields = fieldsOf(values);
+    return fields && { path: "/v1/jobs/set", body: { jobs: [id], ...fields } };
+  },
+  outcome: (answer) => outcomeOf("set", [id], answer),
+});
+
+export const pruneTask = (id) => ({
+  title: `Prune task ${id}`,
+  verb: "Prune",
+  about: "It keeps its files and values, and its job does not fail.",
+  command: () => ctl("prune", id),
+  request: () => ({ path: "/v1/tasks/prune", body: { tasks: [id] } }),
+  outcome: ({ pruned }) =>
+    pruned.length
+      ? { message: `Task ${id} is being pruned.` }
+      : { message: `Task ${id} was not pruned: it has ended, or is being stopped.`, failed: true },
+});
 
 /** Keeps a job, or takes that back if it is kept. */
 export function toggleKeeping({ id, asked }) {
@@ -98,22 +119,22 @@ export function toggleKeeping({ id, asked }) {
       ? "Its results may then be deleted like those of any other job of its age."
       : "Its outputs, or else all files that its tasks leave, stay with its checkpoint and code until you remove them. They count towards its user's quota.",
     command: () => ctl("set", id, flags({ keep: !isKept, "no-keep": isKept })),
-    async run() {
-      const ask = () => post("/v1/jobs/set", { jobs: [id], changes: { keep: !isKept } });
-      let answer = await ask();
-      while (answer.storing?.length) answer = await ask();
+    ...settingJob(id, () => ({ changes: { keep: !isKept } })),
+    async outcome(answer) {
+      while (answer.storing?.length) answer = await post("/v1/jobs/set", { jobs: [id], changes: { keep: true } });
       return outcomeOf("set", [id], answer);
     },
   };
 }
 
-export const setReaders = ({ id, readers }) =>
-  choiceOfReaders(`job ${id}`, {
+export const setReaders = ({ id, readers }) => ({
+  ...choiceOfReaders(`job ${id}`, {
     readers,
     about: "They may read its command, output, results and files, but not its variables, inputs or data sets.",
     words: ["set", id],
-    save: (names) => setJob(id, { changes: { readers: names } }),
-  });
+  }),
+  ...settingJob(id, (values) => ({ changes: { readers: parseList(values.readers) } })),
+});
 
 export function editJob(job) {
   const requests = optionsForm(REQUESTS.filter((name) => name !== "priority"), job);
@@ -123,17 +144,15 @@ export function editJob(job) {
   return {
     title: `Edit job ${job.id}`,
     verb: "Save",
-    about: "A new time limit also applies to running tasks. Other resources apply to tasks that start from now on.",
     fields: [...requests.fields, ...others.fields.map(withLimit)],
     command(values) {
       const { tag, ...texts } = { ...requests.edited(values), ...others.edited(values) };
       const tagWords = tag?.trim() ? optionWords({ tag }) : flags({ "no-tags": tag != null });
       return ctl("set", job.id, optionWords(texts), tagWords);
     },
-    run(values) {
+    ...settingJob(job.id, (values) => {
       const fields = { ...parseOptions(others.edited(values)), changes: changesOf(requests.edited(values)) };
-      const isSame = Object.values(fields).every((value) => value === undefined);
-      return isSame ? { message: "Nothing was changed." } : setJob(job.id, fields);
-    },
+      return Object.values(fields).some((value) => value !== undefined) ? fields : null;
+    }),
   };
 }

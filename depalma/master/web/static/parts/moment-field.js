@@ -4,10 +4,13 @@ import { dateTime, parseDateTime } from "../core/format.js";
 import { html, useLayoutEffect, useRef } from "../core/html.js";
 import { address, setQuery } from "../core/router.js";
 
-/** With `day`, only a date is chosen, and stands for this time on that day. */
-export function MomentField({ label, name, resets, day }) {
+/**
+ * With `day`, only a date is chosen, and stands for this time on that day. `present` is shown while the address has
+ * no time; emptying the field then puts 0 there.
+ */
+export function MomentField({ label, name, resets, day, present }) {
   const input = useRef();
-  const at = Number(address.value.query[name]);
+  const at = Number(address.value.query[name] ?? present);
   const text = at ? dateTime(at).replace(" ", "T").slice(0, day && 10) : "";
   // Not while it is typed in: a half-written date has no value, and would be wiped.
   useLayoutEffect(() => {
@@ -15,7 +18,7 @@ export function MomentField({ label, name, resets, day }) {
   }, [text]);
   const change = ({ target }) => {
     const chosen = parseDateTime(day ? `${target.value}T${day}` : target.value);
-    setQuery({ ...resets, [name]: chosen > 0 ? chosen : null });
+    setQuery({ ...resets, [name]: chosen > 0 ? chosen : present ? 0 : null });
   };
   return html`
     <label class="row moment">

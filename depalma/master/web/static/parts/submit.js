@@ -1,17 +1,15 @@
 // Submitting a command or a script, and submitting a job again.
 
-import { post } from "../core/api.js";
-import { capital, parseList, size } from "../core/format.js";
-import { html, useRef, useState } from "../core/html.js";
+import { capital, parseList } from "../core/format.js";
+import { html, useRef } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href, navigate } from "../core/router.js";
-import { hasDirectives, isScript, PASTED, programOf, scriptName } from "../core/script-job.js";
-import { ctl, flags, quote } from "../core/text.js";
+import { isScript, PASTED, programOf, scriptName, withProgram } from "../core/script-job.js";
+import { ctl, flags } from "../core/text.js";
 import { Field } from "./actions.js";
+import { CommandField, Program } from "./command-field.js";
 import { OPTIONS, optionsForm, optionWords, parseOptions, REQUESTS } from "./job-options.js";
-import { Notice, Problem } from "./layout.js";
 
-const MAX_SCRIPT_BYTES = 1024 * 1024;
 /** The options that most jobs need, in the order of the form. */
 const COMMON = ["cpus", "memory", "gpus", "timeout", "name", "output"];
 
@@ -23,47 +21,6 @@ function commonFirst(fields) {
 
 /** Packages are separated by commas or spaces, but `a[b,c] >= 1, <2` is one package. */
 const parsePackages = (text = "") => text.replace(/\s*([<>=!~]+)\s*/g, "$1").match(/(\[.*?\]|,(?=[<>=!~])|[^\s,])+/g) ?? [];
-
-async function readScript(file) {
-  if (file.size > MAX_SCRIPT_BYTES) throw new Error(`The file is larger than ${size(MAX_SCRIPT_BYTES)}.`);
-  const text = await file.text();
-  if (/[\0\ufffd]/.test(text)) throw new Error("The file is not text in UTF-8.");
-  return text.replaceAll("\r\n", "\n");
-}
-
-function Program({ values: { text = "", file }, change }) {
-  const picker = useRef();
-  const [error, setError] = useState(null);
-  const picked = ({ target }) => {
-    const [chosen] = target.files;
-    target.value = ""; // or choosing the same file again, after an edit, would do nothing
-    setError(null);
-    if (chosen) readScript(chosen).then((script) => change({ text: script, file: chosen.name, saved: script }), setError);
-  };
-  return html`
-    <${Field}
-      name="text"
-      label=${file ? `Script ${file}` : "Command or script"}
-      rows="3"
-      required
-      value=${text}
-      onValue=${(typed) => change({ text: typed, file: typed && file })}
-    />
-    <div class="row apart below-field">
-      <small>Bash runs it, unless a #! line or the file's suffix names another program.</small>
-      <button type="button" onClick=${() => picker.current.click()}>Open a file…</button>
-      <input type="file" hidden ref=${picker} onChange=${picked} />
-    </div>
-    <${Problem} error=${error} />
-    ${hasDirectives(text) &&
-    html`
-      <${Notice} role="status">
-        This form ignores the script's #SBATCH and #DEPALMA lines and its inline dependencies. To use them, run the
-        ${" command below in a terminal."}
-      <//>
-    `}
-  `;
-}
 
 function PackagesAndData({ values: { packages = "", data = "" }, change }) {
   const names = useView("/v1/data").data?.data_sets.map(({ name }) => name) ?? [];
@@ -139,22 +96,19 @@ export function submitJob(me) {
       { name: "hosts", label: "Hosts at once", placeholder: "1", short: true },
     ]),
     command(values) {
-      const { text, file, texts, array, hosts, packages, data } = read(values);
-      const options = [optionWords(texts), flags({ with: packages, data, array, hosts })];
-      if (!isScript(text, file)) return ctl("submit", options, "--", text.trim() || "COMMAND");
-      const submit = ctl("submit", options, flags({ "in-scratch": !texts.cwd }), file || "-");
-      if (file) return text === values.saved ? submit : ""; // No command runs edits that the file lacks.
-      return `${submit} <<< ${quote(text.trim())}`;
+      const { texts, array, hosts, packages, data } = read(values);
+      return withProgram(["submit", optionWords(texts), flags({ with: packages, data, array, hosts })], values, texts.cwd);
     },
-    async run(values) {
+    async request(values) {
       const { text, file, texts, array, hosts, packages, data } = read(values);
-      if (!text.trim()) throw new Error("Type a command, or open a script.");
+      if (!text) return null;
       const options = { ...parseOptions(texts), ...parseArray(array), ...parseHosts(hosts, array) };
       if (data.length) options.data = data.map(parseDataSet);
       if (options.image) options.image.packages = packages; // The image may have no pip.
       const program = await programOf(text, file, options.image ? [] : packages);
-      return opened(await post("/v1/jobs", { kind: "command", ...program, ...options }));
+      return { path: "/v1/jobs", body: { kind: "command", ...program, ...options } };
     },
+    outcome: opened,
   };
 }
 
@@ -166,9 +120,9 @@ function CopiedProgram({ job, values: { line, fillsQuotes, script }, change, pre
   const mayFillQuotes = job.asked.fills_quotes !== null && /['"].*\{|<</s.test(line ?? "");
   const toggle = ({ target }) => change({ fillsQuotes: target.checked });
   const field = (name, label, rows, value, before) =>
-    html`<${Field} name=${name} label=${label} rows=${rows} required value=${value ?? before} onValue=${edit(name, before)} />`;
+    html`<${CommandField} name=${name} label=${label} rows=${rows} value=${value ?? before} onValue=${edit(name, before)} />`;
   return html`
-    ${job.command_line !== PASTED && field("line", "Command", 2, line, job.command_line)}
+    ${job.command_line !== PASTED && field("line", "Command", 3, line, job.command_line)}
     ${mayFillQuotes &&
     html`
       <label class="below-field">
@@ -176,7 +130,7 @@ function CopiedProgram({ job, values: { line, fillsQuotes, script }, change, pre
         ${" Replace {} and {1} within quotes too"}
       </label>
     `}
-    ${stored.current && field("script", "Script", 8, script, stored.current)}
+    ${stored.current && !isScript(line ?? "") && field("script", "Script", 8, script, stored.current)}
   `;
 }
 
@@ -211,22 +165,19 @@ export function submitLike(job, task) {
     leadFields: [{ key: "command_line", label: "Command" }, { key: "line", label: "Command" }, { key: "script_text", label: "Script" }],
     fields: commonFirst(fields),
     command({ anew, ...values }, preview) {
-      if (values.script !== undefined) return ""; // No command runs edits that no file has.
+      if (values.script !== undefined || isScript(values.line ?? "")) return ""; // No command runs edits that no file has.
       const copy = ["submit", "--like", (task ?? job).id, optionWords(edited(values)), flags({ "no-reuse": anew })];
       if (values.line === undefined) return ctl(copy);
       // Only the leader reads an edited command, so there is none to show until it has.
       return preview?.like_words.length ? ctl(copy, "--", preview.like_words) : "";
     },
-    request: ({ line, fillsQuotes, script, anew, ...values }) => ({
-      path: `/v1/jobs/${job.id}/like`,
-      body: {
-        changes: { ...parseOptions(edited(values)), ...(anew && { no_reuse: true }) },
-        task: task?.index,
-        command_line: line,
-        fills_quotes: fillsQuotes,
-        script_text: script,
-      },
-    }),
+    async request({ line, fillsQuotes, script, anew, ...values }) {
+      const changes = { ...parseOptions(edited(values)), ...(anew && { no_reuse: true }) };
+      const program = isScript(line ?? "")
+        ? { changes: { ...changes, ...(await programOf(line)) } }
+        : { changes, command_line: line, fills_quotes: fillsQuotes, script_text: script };
+      return { path: `/v1/jobs/${job.id}/like`, body: { task: task?.index, ...program } };
+    },
     outcome: opened,
   };
 }

@@ -19,14 +19,15 @@ const GROUPS = {
   Succeeded: ["succeeded"],
   Cancelled: statesOf("withdrawn"),
 };
-const FILTERS = ["user", "tag", "graph", "group", "host"];
+const FILTERS = ["name", "user", "tag", "graph", "group", "host"];
 const SEARCH = ["q", "state", "ended_since", "until", ...FILTERS];
 
 function Filters({ query, me, states = {} }) {
   const option = ([text, among]) => [among.join(), `${text} ${number(sum(among.map((state) => states[state] ?? 0)))}`];
   const archive = (event) => setQuery({ archive: event.target.checked ? 1 : null, offset: null });
-  const isMine = query.user === me.name;
-  const mine = () => setQuery({ user: isMine ? null : me.name, offset: null });
+  const user = me.name || me.login;
+  const isMine = query.user === user;
+  const mine = () => setQuery({ user: isMine ? null : user, offset: null });
   // Jobs of earlier days are mostly in the archive.
   const resets = { archive: 1, offset: null };
   // A phone shows the rarer filters only on request, or if the address has one of them.
@@ -35,7 +36,7 @@ function Filters({ query, me, states = {} }) {
   return html`
     <div class="row" role="search">
       <${Filter} name="q" label="Search jobs" wide />
-      ${me.name && html`<button class="toggle" aria-pressed=${isMine} onClick=${mine}>Mine</button>`}
+      ${user && html`<button class="toggle" aria-pressed=${isMine} onClick=${mine}>Mine</button>`}
       <button class="phone-only" aria-expanded=${unfolded} onClick=${() => unfold(!unfolded)}>Filters</button>
       <div class=${rare}>
         ${FILTERS.map((name) => html`<${Filter} name=${name} label=${capital(name)} />`)}

@@ -1,13 +1,14 @@
 // Jobs at times of day.
 
-import { call, post } from "../core/api.js";
 import { NOTHING, number } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { zone } from "../core/preferences.js";
 import { href, path } from "../core/router.js";
+import { programOf, withProgram } from "../core/script-job.js";
 import { ctl } from "../core/text.js";
 import { ActionButton, removal } from "../parts/actions.js";
+import { Program } from "../parts/command-field.js";
 import { Card, jobLink, loaded, Page, when } from "../parts/layout.js";
 import { State } from "../parts/state.js";
 import { PagedTable } from "../parts/table.js";
@@ -15,6 +16,8 @@ import { PagedTable } from "../parts/table.js";
 const add = () => ({
   title: "Add a schedule",
   verb: "Add",
+  lead: Program,
+  leadFields: [{ key: "line", label: "Command or script" }],
   fields: [
     { name: "name", label: "Name", required: true },
     {
@@ -25,24 +28,30 @@ const add = () => ({
       hint: "Minute, hour, day, month and weekday; or a word such as @daily.",
     },
     { name: "zone", label: "Time zone", value: zone.value, required: true },
-    { name: "line", label: "Command", required: true, hint: "Bash runs it." },
   ],
-  command: ({ name, cron, zone, line }) =>
-    ctl("cron", "add", name || "NAME", cron, "--zone", zone, "--", line || "COMMAND"),
-  run: ({ line, ...schedule }) =>
-    post("/v1/schedules", { ...schedule, job: { kind: "command", line } }),
+  command: ({ name, cron, zone, ...program }) => withProgram(["cron", "add", name || "NAME", cron, "--zone", zone], program),
+  async request({ name, cron, zone, text, file }) {
+    if (!(name && cron && zone && text)) return null;
+    return { path: "/v1/schedules", body: { name, cron, zone, job: { kind: "command", ...(await programOf(text, file)) } } };
+  },
+  outcome: ({ name, problem }) => ({
+    message: `The schedule ${name} was added.`,
+    warnings: problem ? [`It skips its runs: ${problem}.`] : [],
+  }),
 });
 
 const remove = ({ name, spec, by }) => ({
   ...removal(`the schedule ${name}`, spec.user || by),
-  about: "Jobs that it has submitted go on.",
   command: () => ctl("cron", "rm", name),
-  run: () => call("DELETE", path`/v1/schedules/${name}`),
+  request: () => ({ method: "DELETE", path: path`/v1/schedules/${name}` }),
+  outcome: () => ({ message: `The schedule ${name} was removed.` }),
 });
+
+const jobsOf = ({ name, user }) => href("/jobs", { name, user });
 
 export default function Schedules({ me }) {
   const columns = [
-    { title: "Name", cell: ({ name, spec }) => html`<a href=${href("/jobs", { q: spec.name })}><b>${name}</b></a>` },
+    { title: "Name", cell: ({ name, spec }) => html`<a href=${jobsOf(spec)}><b>${name}</b></a>` },
     {
       title: "When",
       cell: (one) => html`

@@ -6,7 +6,7 @@ import { now, useView } from "../core/live.js";
 import { href, navigate, setQuery } from "../core/router.js";
 import { ctl, flags } from "../core/text.js";
 import { ActionButton, Field } from "../parts/actions.js";
-import { setJob } from "../parts/job-actions.js";
+import { settingJob } from "../parts/job-actions.js";
 import { JOB } from "../parts/job-columns.js";
 import { OPTIONS, optionWords, parseOptions, textOf } from "../parts/job-options.js";
 import { Card, Empty, Facts, hostLink, loaded, Notes, Notice, Page, Problem } from "../parts/layout.js";
@@ -16,7 +16,7 @@ import { Meter, shownState, State } from "../parts/state.js";
 import { Table, useSettled } from "../parts/table.js";
 
 // By the option of `depalmactl why`, which is also the name in the address.
-const TRIALS = ["memory", "cpus", "gpus", "gpu-memory", "gpu-model", "group", "priority", "timeout"];
+const TRIALS = ["memory", "cpus", "gpus", "gpu-memory", "gpu-model", "group", "label", "priority", "timeout"];
 // Stands in the address for a field that was emptied.
 const LIFTED = "''";
 // Obstacles that pass by themselves; the others need somebody to act.
@@ -26,29 +26,33 @@ const typed = (text) => (text === LIFTED ? "" : text);
 const triedIn = (query) =>
   Object.fromEntries(TRIALS.filter((name) => query[name]).map((name) => [name, typed(query[name])]));
 const changesOf = (query) => ({ ...parseOptions(triedIn(query)), start_at: query.at && Number(query.at) });
-const wordsOf = (query) => [optionWords(triedIn(query)), flags({ at: isoTime(query.at) })];
+const wordsOf = (query) => [optionWords(triedIn(query)), flags({ at: query.at === "0" ? "now" : isoTime(query.at) })];
 
 function parametersOf(query) {
   try {
     // A query leaves out empty texts, but not a list of one.
-    const entries = Object.entries(changesOf(query)).map(([key, value]) => [key, value === "" ? [""] : value]);
+    const { labels, ...changes } = changesOf(query);
+    const texts = Object.entries({ ...changes, labels: labels?.join("\n") });
+    const entries = texts.map(([key, value]) => [key, value === "" ? [""] : value]);
     return { parameters: { ...Object.fromEntries(entries), hosts: query.hosts } };
   } catch (error) {
     return { error };
   }
 }
 
-const applyTrial = (id, query) => ({
-  title: `Apply the changes to job ${id}`,
-  verb: "Apply",
-  about: "The job keeps its id. Tasks that already run keep their resources.",
-  command: () => ctl("set", id, wordsOf(query)),
-  async run() {
-    const outcome = await setJob(id, { changes: changesOf(query) });
-    navigate(href(`/jobs/${id}`));
-    return outcome;
-  },
-});
+function applyTrial(id, query) {
+  const { request, outcome } = settingJob(id, () => ({ changes: changesOf(query) }));
+  return {
+    title: `Apply the changes to job ${id}`,
+    verb: "Apply",
+    command: () => ctl("set", id, wordsOf(query)),
+    request,
+    outcome(answer) {
+      navigate(href(`/jobs/${id}`));
+      return outcome(answer);
+    },
+  };
+}
 
 function startOf({ starting, starts_about: about, what_if: trial }) {
   if (starting) return `${count(starting, "task")} would start at once.`;
@@ -170,7 +174,7 @@ function WhatIf({ why, query, trial, error, isCurrent }) {
     >
       <p class="muted">See what would happen if the job asked for something else. Nothing changes until you apply it.</p>
       <div class="fields">${TRIALS.map(field)}${why.asked.hosts > 0 && hosts}</div>
-      <${MomentField} label="Start no earlier than" name="at" />
+      <${MomentField} label="Start no earlier than" name="at" present=${why.asked.start_at} />
       <${Problem} error=${error} />
       <div role="status">
         ${trial &&
