@@ -1,6 +1,6 @@
 // One task: its output, its attempts, its files.
 
-import { post, useFetched } from "../core/api.js";
+import { useFetched } from "../core/api.js";
 import { duration, size } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
@@ -9,6 +9,7 @@ import { ctl } from "../core/text.js";
 import { ActionButton } from "../parts/actions.js";
 import { checkpointFact } from "../parts/checkpoint.js";
 import { gpuUseText } from "../parts/gpu-use.js";
+import { pruneTask } from "../parts/job-actions.js";
 import { elapsed } from "../parts/job-columns.js";
 import { Card, Facts, hostLink, loaded, momentLink, Notice, Page, taskLink, Warnings, when } from "../parts/layout.js";
 import { outageNotice } from "../parts/outage.js";
@@ -67,17 +68,6 @@ function errorLook(state) {
   return { tone: state === "succeeded" ? "idle" : "bad" };
 }
 
-const pruning = (id) => ({
-  title: `Prune task ${id}`,
-  verb: "Prune",
-  about: "It is warned so that it can save, and then stopped. It keeps its files and values, and its job does not fail.",
-  command: () => ctl("prune", id),
-  async run() {
-    const { pruned } = await post("/v1/tasks/prune", { tasks: [id] });
-    return { message: pruned.length ? `Task ${id} is being pruned.` : `Task ${id} has ended, or is being stopped.` };
-  },
-});
-
 export default function Task({ id, query, me }) {
   const [jobId] = id.split(".");
   const view = useView(`/v1/tasks/${id}`);
@@ -116,7 +106,7 @@ export default function Task({ id, query, me }) {
       badge=${view.data && html`<${State} state=${view.data.state} />`}
       command=${ctl("why", id)}
       actions=${[
-        canPrune && html`<${ActionButton} action=${pruning(id)}>Prune<//>`,
+        canPrune && html`<${ActionButton} action=${pruneTask(id)}>Prune<//>`,
         canRunAlone && html`<${ActionButton} action=${submitLike(job, view.data)}>Run again<//>`,
       ]}
     >
