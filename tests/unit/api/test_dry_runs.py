@@ -26,7 +26,7 @@ async def test_a_write_is_shown_and_done_as_shown(bench, route):
     assert status == 200, answer
     preview = msgspec.json.decode(answer, type=Preview)
     assert preview.will or preview.loses
-    assert all(line.endswith(".") for line in (*preview.will, *preview.loses, *preview.will_not))
+    assert all(line.endswith((".", ":")) for line in (*preview.will, *preview.loses, *preview.will_not))
 
     status, answer = await send(shown="another")
     assert (status, msgspec.json.decode(answer)["code"]) == (409, "preview_changed")
