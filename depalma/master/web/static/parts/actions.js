@@ -23,8 +23,6 @@ import { ctl, visible } from "../core/text.js";
 import { Command, CopyButton, Notice, Problem } from "./layout.js";
 
 const TYPING_MS = 250;
-/** Stands for a `request` that is null, since the form asks for nothing yet. It is shown only after a press. */
-const INCOMPLETE = new Error("Fill in or change a field first.");
 
 /** The open form. Its state is here and not in a component, so that it outlasts the end of a sign-in. */
 const asked = new Store(null);
@@ -148,7 +146,7 @@ function checkTimes({ fields = [] }, values) {
 async function send(action, values, mark) {
   checkTimes(action, values);
   const request = await action.request(values);
-  if (!request) throw INCOMPLETE;
+  if (!request) return null; // The form asks for nothing yet.
   const { method = "POST", path, query, body } = request;
   return call(method, withQuery(path, { ...query, ...mark }), body);
 }
@@ -251,7 +249,7 @@ function Form({ form, close, leave }) {
     event.preventDefault();
     if (busy) return;
     if (pending) return form.typed && proceedOnceSeen();
-    if (refusal === INCOMPLETE) return setProgress({ error: refusal });
+    if (preview === null) return setProgress({ error: new Error("Fill in or change a field first.") });
     return action.request && !preview ? lookAgain() : proceed();
   };
   const change = (changes) => {
@@ -279,7 +277,7 @@ function Form({ form, close, leave }) {
       html`<details><summary>More options</summary><div class="fields">${folded.map(field)}</div></details>`}
       <${Preview} preview=${preview} pending=${pending} />
       ${command && html`<${Command} text=${command} />`}
-      <${Problem} error=${labelled(refusal === INCOMPLETE ? error : (refusal ?? error), [...fields, ...(action.leadFields ?? [])])} />
+      <${Problem} error=${labelled(refusal ?? error, [...fields, ...(action.leadFields ?? [])])} />
       <div class="row end">
         <button type="button" onClick=${leave}>Close</button>
         <button class=${action.danger ? "primary danger" : "primary"} aria-disabled=${busy || pending}>
