@@ -260,13 +260,21 @@ def remove_files(lab: Bench, word: str) -> Case:
 
 @case
 def add_a_schedule(lab: Bench, word: str) -> Case:
-    fields = {"Name": word, "When": "0 3 29 2 *", "Time zone": "Asia/Tokyo", "Command": "echo {a,b} > 'a b'"}
+    line = "echo {a,b} > 'a b'"
+    fields = {"Name": word, "When": "0 3 29 2 *", "Time zone": "Asia/Tokyo", "Command or script": line}
     facts = listed(lab, "/v1/schedules", word, "cron", "zone", "command", "next_at", "catch_up", "overlap", "spec")
 
     def look() -> object:
         return [[*others, spec | {"name": ""}] for *others, spec in facts()]
 
     return Case("/schedules", "Add a schedule", look, fields)
+
+
+@case
+def schedule_a_script(lab: Bench, word: str) -> Case:
+    fields = {"Name": word, "When": "0 3 29 2 *", "Command or script": "#!/bin/sh\necho 1\n"}
+    specs = listed(lab, "/v1/schedules", word, "spec")
+    return Case("/schedules", "Add a schedule", lambda: [spec["script"]["text"] for [spec] in specs()], fields)
 
 
 @case

@@ -184,7 +184,7 @@ def test_the_form_for_a_user_takes_blanks_and_names_its_own_field(page: Page, la
 
 def test_a_schedule_runs_bash_and_its_row_shows_that_it_fails(page: Page) -> None:
     visit(page, "/schedules")
-    fields = {"Name": "each-minute", "When": "* * * * *", "Command": "echo {a,b}c; [[ -z $BASH ]]"}
+    fields = {"Name": "each-minute", "When": "* * * * *", "Command or script": "echo {a,b}c; [[ -z $BASH ]]"}
     press(opened(page, "Add a schedule", fields))
     row = page.locator("tbody tr", has_text="each-minute")
 

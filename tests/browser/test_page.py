@@ -379,7 +379,7 @@ def test_what_an_administrator_changes_is_done_and_recorded(page: Page, lab: Lab
         act(page, button(page, "Edit"), priority="-2", tag="a, b") == "depalmactl set 3 --priority -2 --tag a --tag b"
     )
     visit(page, "/schedules")
-    act(page, button(page, "Add a schedule"), name="yearly", cron="@yearly", line="echo 'a b'")
+    act(page, button(page, "Add a schedule"), name="yearly", cron="@yearly", text="echo 'a b'")
     act(page, button(row(page, "yearly"), "Remove"))
     visit(page, "/data")
     expect(button(row(page, "drafts"), "Remove")).to_have_attribute("title", re.compile(r"data set drafts of \w"))

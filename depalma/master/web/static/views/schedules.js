@@ -31,7 +31,7 @@ const add = () => ({
   ],
   command: ({ name, cron, zone, ...program }) => withProgram(["cron", "add", name || "NAME", cron, "--zone", zone], program),
   async request({ name, cron, zone, text, file }) {
-    if (!(name && cron && zone && text)) return null;
+    if (!(name && text)) return null;
     return { path: "/v1/schedules", body: { name, cron, zone, job: { kind: "command", ...(await programOf(text, file)) } } };
   },
   outcome: ({ name, problem }) => ({
