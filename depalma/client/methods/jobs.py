@@ -98,7 +98,8 @@ class JobMethods:
     def preview(self, method: Callable[..., object], /, *args: Any, **kwargs: Any) -> ApiCall[Preview]:
         """Returns what a call of one of this client's methods would do: `client.preview(client.cancel, 42)`.
 
-        Nothing is changed. Errors: those of the call; ValueError or Rejected (bad_field) if it has no preview.
+        Of a call with several writes it shows the first. Files that this names are uploaded, and nothing is changed.
+        Errors: those of the call; ValueError or Rejected (bad_field) if it has no preview.
         """
         generator = getattr(method, "__wrapped__", None)
         if not inspect.ismethod(method) or not inspect.isgeneratorfunction(generator):

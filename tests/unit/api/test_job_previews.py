@@ -11,7 +11,6 @@ import click
 import pytest
 
 from depalma.client.connecting.login import login_name
-from depalma.errors import Rejected
 from depalma.master.api.job_actions import DONE
 from depalma.master.state.commands import CancelJobs, HoldJobs, SuspendJobs
 from depalma.model import Dependency
@@ -155,8 +154,7 @@ async def test_the_command_line_asks_from_the_preview_and_again_if_it_has_change
 
     def scenario() -> None:
         assert lab.client.preview(lab.client.cancel, job).jobs == [job, waiter]
-        with pytest.raises(Rejected, match="dry_run"):
-            lab.client.preview(lab.client.cancel, f"{job}.0")
+        assert lab.client.preview(lab.client.cancel, f"{job}.0").jobs == [job]
         lab.ctl("cancel", str(alone))
         assert questions == []
         lab.ctl("cancel", str(job))

@@ -133,6 +133,6 @@ async def test_the_removal_of_a_source_names_the_job_that_is_kept(bench) -> None
 async def test_a_preview_in_python_passes_the_uploads_of_its_call(lab: Lab, bench) -> None:
     job = bench.submit(open=True, count=0)
     handle = await asyncio.to_thread(lab.client.job, job)
-    preview = await asyncio.to_thread(lab.client.preview, handle.add, [b"x" * 100_000])
+    preview = await asyncio.to_thread(lab.client.preview, handle.add, ["x" * 100_000])
     assert "will get 1 more task." in preview.will[0]
     assert bench.master.state.jobs[job].total == 0

@@ -285,7 +285,10 @@ async def _preview(api: Api, action: str, command: _Command) -> Preview:
         refuse_if(set_problem(command))
         for wrong in await in_slices(listed(set_problem_of(state, command, job) for job in jobs.values())):
             refuse_if(wrong)
-        going += [job for job in jobs.values() if is_set_by(command, job) and obstacles.pop(job.id, None)]
+        for job in jobs.values():
+            if job.id in obstacles and is_set_by(command, job):  # It has ended, and takes these changes all the same.
+                del obstacles[job.id]
+                going.append(job)
     return await preview_of(api, action, going, obstacles, getattr(command, "changes", None))
 
 
