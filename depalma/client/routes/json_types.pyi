@@ -1632,6 +1632,7 @@ class TaskFailureJson(TypedDict, total=False):
     named_argument: str
     error_code: str
     memory_bytes: int
+    ran_s: float
 
 class TaskFilesJson(TypedDict, total=False):
     files: list[ResultFileJson]
@@ -1860,7 +1861,7 @@ class WhyWaitingJson(TypedDict, total=False):
     waiting: int
     reason: str
     needs: str
-    asked: dict[str, str | int | float]
+    asked: dict[str, str | int | float | list[str]]
     what_if: bool
     obstacles: list[ObstacleJson]
     ahead_total: int
