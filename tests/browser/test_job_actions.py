@@ -210,7 +210,7 @@ def test_a_second_press_after_a_lost_answer_makes_no_second_job(page: Page, lab:
     def names() -> list[str]:
         return [job["name"] for job in lab.call("GET", "/v1/search/jobs?q=pressed")["jobs"]]
 
-    page.route("**/v1/jobs", lose_answer, times=1)
+    page.route("**/v1/jobs?shown=*", lose_answer, times=1)
     button(page, "Submit a job").click()
     page.locator("dialog [name=text]").fill("true")
     page.locator("dialog [name=name]").fill("pressed")
