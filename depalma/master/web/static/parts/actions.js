@@ -156,7 +156,9 @@ function checkTimes({ fields = [] }, values) {
 
 async function send(action, values, mark) {
   checkTimes(action, values);
-  const { method = "POST", path, query, body } = await action.request(values);
+  const request = await action.request(values);
+  if (!request) return null; // The form asks for nothing yet.
+  const { method = "POST", path, query, body } = request;
   return call(method, withQuery(path, { ...query, ...mark }), body);
 }
 
@@ -267,6 +269,7 @@ function Form({ form, close, leave }) {
     event.preventDefault();
     if (busy) return;
     if (pending) return form.typed && proceedOnceSeen();
+    if (preview === null) return setProgress({ error: new Error("Fill in or change a field first.") });
     return action.request && !preview ? lookAgain() : proceed();
   };
   const change = (changes) => {
