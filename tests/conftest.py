@@ -43,6 +43,8 @@ os.environ["UV_PYTHON_DOWNLOADS"] = "never"
 os.environ["DBUS_SYSTEM_BUS_ADDRESS"] = f"unix:path={os.devnull}"
 # Containers set it and users do not; it would hide what goes wrong with buffered streams.
 os.environ.pop("PYTHONUNBUFFERED", None)
+# The caller's value may stand for "no limit", and the library of the Hugging Face Hub fails at more than 24 days.
+os.environ["HF_HUB_ETAG_TIMEOUT"] = "300"
 
 gc.set_threshold(20_000)
 _mark = uuid4().hex

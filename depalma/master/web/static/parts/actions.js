@@ -1,10 +1,9 @@
 // Changes to the cluster. Each asks first, in a dialog that shows the same change as a `depalmactl` command.
 //
-// An action is {title, verb, about, danger, lead, fields, command(values, preview)}, and one of these:
-// - `request(values)`, which returns or promises {method = "POST", path, query, body} for a route that has a preview
-//   (api/previews.py). The dialog shows the master's dry run of it, anew when the form changes, and the action is
-//   refused if that is no longer true. `outcome(answer, values)` then makes the outcome of the master's answer.
-// - `run(values)`, which makes the change itself and returns the outcome.
+// An action is {title, verb, about, danger, lead, fields, command(values, preview), request(values)}. `request` returns
+// or promises {method = "POST", path, query, body}, or null while the form asks for nothing. The dialog shows the
+// master's dry run of it (api/previews.py), anew when the form changes, and the action is refused if that is no longer
+// true. The preview then gives the outcome, unless `outcome(answer, values)` makes one of the master's answer.
 //
 // An outcome is {message, warnings, failed}. It is green only without `warnings`, the master's reasons for the parts
 // that did not happen, and red if it has `failed`. {secret, message} is for something that is shown once.
@@ -167,7 +166,6 @@ function usePreview(action, values) {
   const [seen, setSeen] = useState({});
   const [round, setRound] = useState(0);
   useLayoutEffect(() => {
-    if (!action.request) return;
     // What has not been typed yet is no mistake, and the browser keeps such a form from being sent.
     if (action.fields?.some(({ name, required }) => required && !values[name])) return setSeen({ values });
     let wanted = true;
@@ -184,7 +182,7 @@ function usePreview(action, values) {
     setSeen({});
     setRound(round + 1);
   };
-  return [{ ...seen, pending: Boolean(action.request) && seen.values !== values }, again];
+  return [{ ...seen, pending: seen.values !== values }, again];
 }
 
 /**
@@ -246,17 +244,13 @@ function Form({ form, close, leave }) {
   const [{ preview, pending, error: dryError }, lookAgain] = usePreview(action, values);
   const refusal = dryError && error?.isUnknown ? error : dryError; // The change itself may have caused that refusal.
   useLayoutEffect(() => keepKeys(form.keys), []);
-  const run = async () => {
-    if (!action.request) return action.run(values);
-    const answer = await send(action, values, { shown: preview.digest });
-    return action.outcome?.(answer, values) ?? outcomeOf(preview);
-  };
   const proceed = async () => {
     setProgress({ busy: true });
     try {
-      const answer = await run();
-      if (answer?.secret) return setProgress({ result: answer });
-      report({ ...answer, message: answer?.message ?? "Done." });
+      const answer = await send(action, values, { shown: preview.digest });
+      const result = action.outcome?.(answer, values) ?? outcomeOf(preview);
+      if (result.secret) return setProgress({ result });
+      report({ ...result, message: result.message ?? "Done." });
       close();
     } catch (error) {
       setProgress({ error });
@@ -270,7 +264,7 @@ function Form({ form, close, leave }) {
     if (busy) return;
     if (pending) return form.typed && proceedOnceSeen();
     if (preview === null) return setProgress({ error: new Error("Fill in or change a field first.") });
-    return action.request && !preview ? lookAgain() : proceed();
+    return preview ? proceed() : lookAgain();
   };
   const change = (changes) => {
     form.values.set({ ...form.values.value, ...changes });

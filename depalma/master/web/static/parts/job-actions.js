@@ -1,7 +1,7 @@
 // What can be done to jobs.
 
 import { post } from "../core/api.js";
-import { capital, count, isoTime, number, parseList } from "../core/format.js";
+import { capital, count, isoTime, number } from "../core/format.js";
 import { ctl, flags } from "../core/text.js";
 import { choiceOfReaders } from "./actions.js";
 import { optionsForm, optionWords, parseOptions, REQUESTS } from "./job-options.js";
@@ -127,14 +127,11 @@ export function toggleKeeping({ id, asked }) {
   };
 }
 
-export const setReaders = ({ id, readers }) => ({
-  ...choiceOfReaders(`job ${id}`, {
-    readers,
-    about: "They may read its command, output, results and files, but not its variables, inputs or data sets.",
-    words: ["set", id],
-  }),
-  ...settingJob(id, (values) => ({ changes: { readers: parseList(values.readers) } })),
-});
+export function setReaders({ id, readers }) {
+  const { request, outcome } = settingJob(id, (names) => ({ changes: { readers: names } }));
+  const about = "They may read its command, output, results and files, but not its variables, inputs or data sets.";
+  return { ...choiceOfReaders(`job ${id}`, { readers, about, words: ["set", id], request }), outcome };
+}
 
 export function editJob(job) {
   const requests = optionsForm(REQUESTS.filter((name) => name !== "priority"), job);
