@@ -1879,7 +1879,7 @@ class WhyWaitingJson(TypedDict, total=False):
     waiting: int
     reason: str
     needs: str
-    asked: dict[str, str | int | float | list[str]]
+    asked: dict[str, str | int | float]
     what_if: bool
     obstacles: list[ObstacleJson]
     ahead_total: int

@@ -231,9 +231,7 @@ class WhyWaiting(Struct, frozen=True, kw_only=True):
     waiting: int
     reason: str  #: what holds the whole job, whatever the hosts have
     needs: str
-    asked: dict[
-        str, str | int | float | tuple[str, ...]
-    ]  #: the options that a what-if query can vary, with their values in this answer
+    asked: dict[str, str | int | float]  #: the options that a what-if query can vary, with their values in this answer
     what_if: bool
     obstacles: list[Obstacle]
     ahead_total: int

@@ -29,10 +29,10 @@ PLACES = {
 FREE_TEXT = frozenset(
     {"tag", "name", "graph", "user", "by", "host", "group", "hosts", "person", "action", "q", "kind", "shown"}
 )
-#: The same for single paths: names that tasks choose, models of GPU, a kind, and opaque values that are only compared.
+#: The same for single paths: names that tasks choose, models of GPU, labels, a kind, and opaque values.
 FREE_TEXT_AT = {
     "/v1/jobs/{job}/progress": {"sort", "ends"},
-    "/v1/jobs/{job}/why": {"gpu_model"},
+    "/v1/jobs/{job}/why": {"gpu_model", "labels"},
     "/v1/ranking": {"sort", "ends"},
     "/v1/job-names": {"task"},
     "/v1/origin/steps": {"env"},

@@ -73,7 +73,7 @@ async def test_other_labels_can_be_tried(lab: Lab, bench) -> None:
     assert (await bench.get(f"/v1/jobs/{job}/why"))["never_starts"]
     assert not (await bench.get(f"/v1/jobs/{job}/why?labels="))["never_starts"]
     answer = await asyncio.to_thread(lab.ctl, "why", job, "--label", "os in a,b", "--label", "x", "-o", "json")
-    assert json.loads(answer)["asked"]["labels"] == ["os in a,b", "x"]
+    assert json.loads(answer)["asked"]["labels"] == "os in a,b\nx"
 
 
 async def test_the_advice_is_never_less_than_a_task_has_run(bench) -> None:

@@ -195,7 +195,7 @@ async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
         waiting=tried.queued,
         reason="" if job.is_final else waiting_reason(state, tried, quotes) or review.pause_reason(job.id, quotes),
         needs=needs_text(tried),
-        asked={name: getattr(tried.spec, name) for name in _WHAT_IF},
+        asked={name: getattr(tried.spec, name) for name in _WHAT_IF} | {"labels": "\n".join(tried.spec.labels)},
         what_if=tried is not job,
         refusal=_refusal(api, request, job, changes) if changes else "",
         ahead_total=ahead_total,

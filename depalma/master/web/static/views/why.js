@@ -139,8 +139,9 @@ const Ahead = ({ why }) => html`
 `;
 
 function WhatIf({ why, query, trial, error, isCurrent }) {
+  const asked = { ...why.asked, labels: why.asked.labels.split("\n").filter(Boolean) };
   const field = (name) => {
-    const present = textOf(name, why.asked);
+    const present = textOf(name, asked);
     return html`
       <${Field}
         short
