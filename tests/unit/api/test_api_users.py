@@ -519,6 +519,15 @@ async def test_a_sign_in_ends_alone_and_the_log_names_who_acted(lab: Lab) -> Non
     assert other.split("_")[1] not in repr(lab.bench.master.state.audit)
 
 
+async def test_a_copy_belongs_to_the_name_of_the_sign_in(lab: Lab) -> None:
+    job = await lab.submit("shared", user="eve")
+    token = await lab.sign_in("shared", {"login": "zoe"})
+
+    copy = await lab(token, f"POST /v1/jobs/{job.id}/like", {}, 201)
+
+    assert lab.bench.master.state.jobs[copy["id"]].spec.user == "zoe"
+
+
 async def test_sign_ins_are_bounded_and_end_with_a_restore(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("depalma.master.state.handlers.users.MAX_SIGN_INS", 3)
     state, of_bob = lab.bench.master.state, await lab.sign_in("bob")

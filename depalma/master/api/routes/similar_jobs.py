@@ -184,8 +184,8 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
     spec = fitted_to_image(earlier, spec, changes)
     if earlier.image is not None and spec.image is None and spec.argv == (IMAGE_COMMAND,):
         raise Problem("bad_field", f"job {job.id} ran the command of its image, so a copy without it needs a command")
-    if not api.caller.claims_names and "user" not in changes:
-        spec = replace(spec, user=api.caller.name)
+    if (api.caller.login or not api.caller.claims_names) and "user" not in changes:
+        spec = replace(spec, user=api.caller.submits_as(""))
     if wanted.task is not None or not job.reruns().in_this_job:
         await _require_data(api, job, earlier, spec)
     _check_partners(earlier, spec)
