@@ -41,8 +41,11 @@ _FIELDS = (
 _values_of = attrgetter(*_FIELDS)
 
 
-async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
+async def prepare_spec(spec: JobSpec, blobs: BlobService, *, is_draft: bool = False) -> JobSpec:
     """Validates a spec, and returns it as it goes into the log: large payloads as blobs, and all blobs durable.
+
+    A form asks for a dry run whenever its user pauses. The script of such a draft is stored only if `reuse` has to
+    compare it.
 
     Errors: Problem bad_field, unknown_blob; NoMajority.
     """
@@ -65,7 +68,7 @@ async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
         if given is not None and (payload := await prepare_payload(given, field, blobs)) is not given:
             spec = msgspec.structs.replace(spec, **{field: payload})
     if script := script_of(spec):
-        text = await prepare_payload(script.text, "script.text", blobs)
+        text = await prepare_payload(script.text, "script.text", blobs, stores=spec.reuse or not is_draft)
         spec = msgspec.structs.replace(spec, script=msgspec.structs.replace(script, text=text))
     if spec.function_pickle is None and spec.attachments is not None:  # A copy of a job may have lost its function.
         spec = msgspec.structs.replace(spec, attachments=None)
@@ -167,8 +170,10 @@ async def _require_attachments(table: Table, field: str, blobs: BlobService) -> 
         await require_blob(digest, 0, f"an attachment of {field}", blobs)
 
 
-async def prepare_payload(payload: Payload, field: str, blobs: BlobService) -> Payload:
+async def prepare_payload(payload: Payload, field: str, blobs: BlobService, *, stores: bool = True) -> Payload:
     """Returns the payload with its size; a large inline one becomes a blob, a digest must name a durable blob.
+
+    Without `stores`, it gets the digest of that blob, but the blob is not made.
 
     Errors: Problem bad_field, unknown_blob; NoMajority.
     """
@@ -178,7 +183,8 @@ async def prepare_payload(payload: Payload, field: str, blobs: BlobService) -> P
         return payload if payload.size_bytes == size else Payload(digest=payload.digest, size_bytes=size)
     size = len(payload.inline)
     if size > INLINE_LIMIT_BYTES or (size and field in ("inputs", "script.text")):  # Agents take these only as blobs.
-        return Payload(digest=await store_inline(blobs, CALLER.get(), payload.inline), size_bytes=size)
+        digest = store_inline(blobs, CALLER.get(), payload.inline) if stores else blobs.store.digest_of(payload.inline)
+        return Payload(digest=await digest, size_bytes=size)
     return payload if payload.size_bytes == size else Payload(inline=payload.inline, size_bytes=size)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import json
 import time
 
@@ -118,6 +119,19 @@ async def test_a_dry_run_is_refused_like_its_write(bench, path: str, body: objec
         async with bench.http.post(f"{bench.url}/v1/{path}{query}", json=body) as answer:
             answers.append((answer.status, (await answer.json())["code"]))
     assert answers[0] == answers[1]
+
+
+@pytest.mark.parametrize("path", ["jobs", "schedules", "graphs"])
+async def test_a_dry_run_stores_no_draft_of_a_script(bench, path: str) -> None:
+    script = {"name": "draft", "text": {"inline": base64.b64encode(b"#!/bin/sh\necho draft").decode()}}
+    job = {"kind": "command", "argv": ["draft"], "script": script}
+    body = {"jobs": job, "schedules": SCHEDULE | {"job": job}, "graphs": {"jobs": [job]}}[path]
+
+    digest = (await bench.post(f"/v1/{path}?dry_run=1", body))["digest"]
+    assert await bench.master.blobs.store.digests() == []
+
+    await bench.post(f"/v1/{path}?shown={digest}", body, 201)
+    assert len(await bench.master.blobs.store.digests()) == 1
 
 
 async def test_the_removal_of_a_source_names_the_job_that_is_kept(bench) -> None:

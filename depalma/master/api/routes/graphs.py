@@ -101,12 +101,12 @@ def _listed(names: list[str]) -> str:
 async def _prepared(api: Api, request: web.Request, jobs: list[Raw]) -> tuple[JobSpec, ...]:
     """Returns the specs as they go into the log. Errors: Problem, NoMajority."""
     specs: list[JobSpec] = []
-    slices = Slices()
+    slices, is_draft = Slices(), query_flag(request, "dry_run")
     for place, job in enumerate(jobs):  # Each is checked before the next is decoded, so only valid ones add up.
         spec: JobSpec = await api.decoded(request, _JOB, bytes(job), f"jobs.{place}")
         try:
             step = replace(spec, shell="strict") if spec.line and not spec.shell else spec
-            specs.append(await prepare_spec(await with_pinned_image(api, step), api.services.blobs))
+            specs.append(await prepare_spec(await with_pinned_image(api, step), api.services.blobs, is_draft=is_draft))
         except Problem as problem:
             detail = f"{job_label([*specs, spec], place)}: {problem.detail}"
             raise Problem(problem.code, detail, status=problem.status) from None

@@ -119,7 +119,7 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def _preview(api: Api, request: web.Request, spec: JobSpec) -> Preview:
     """Says what a job will run. Like a trial, it looks up no image: a form asks again whenever its user pauses."""
-    spec = await prepare_spec(spec, api.services.blobs)
+    spec = await prepare_spec(spec, api.services.blobs, is_draft=True)
     line = "" if spec.script and len(spec.argv) == 1 else await first_line(api, spec)  # It would only name the script.
     plan = await planned_job(api, request, spec)
     refuse_if(await in_slices(sources_problem(api.state, plan[0], spec.sources, spec.count)))

@@ -14,7 +14,7 @@ from depalma.master.api.context import Api, now
 from depalma.master.api.job_pinning import with_pinned_image, with_settled_directories
 from depalma.master.api.previews import PREVIEW_QUERY, ask_first, digest_of, execute_as_shown, refuse_if
 from depalma.master.api.problems import Problem, bad_field
-from depalma.master.api.request_parsing import BodyDecoder, idempotency_key
+from depalma.master.api.request_parsing import BodyDecoder, idempotency_key, query_flag
 from depalma.master.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.master.api.schemas import Empty
 from depalma.master.api.submission import prepare_spec
@@ -69,7 +69,8 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
         raise bad_field(
             "zone", wanted.zone, "UTC, or a time zone such as Europe/Berlin that this master knows"
         ) from None
-    spec = await prepare_spec(await with_pinned_image(api, wanted.job), api.services.blobs)
+    is_draft = query_flag(request, "dry_run")
+    spec = await prepare_spec(await with_pinned_image(api, wanted.job), api.services.blobs, is_draft=is_draft)
     (spec,) = await with_settled_directories(api, [spec])
     command = AddSchedule(
         command.request, wanted.name, spec, wanted.cron, wanted.zone, first_at, at, wanted.catch_up, wanted.overlap,
