@@ -38,19 +38,22 @@ class Layout:
         return sum(len(grid.samples) * len(grid.columns) for grid in self.grids)
 
 
-def lay_out(steps: dict[int, Sequence[Sample]]) -> Steps[Layout]:
+def lay_out(steps: dict[int, Sequence[Sample]], origins: dict[int, int]) -> Steps[Layout]:
     """Puts each step into the first table that has one of its samples, or else into a new one.
 
     `steps` has by job the sample of each task. So lanes, samples and conditions get a table each.
+
+    `origins` has the steps whose indices only stand in for names, each with the first step that has the same items.
+    Between steps of different origins, equal indices mean nothing.
     """
-    tables: list[tuple[Grid, dict[Sample, int]]] = []
+    tables: list[tuple[Grid, dict[Sample, int], int | None]] = []
     for job, samples in steps.items():
         for table in tables:
-            if (yield from _has_any(table[1], samples)):
+            if table[2] == origins.get(job) and (yield from _has_any(table[1], samples)):
                 break
         else:
-            tables.append(table := (Grid(), {}))
-        grid, rows = table
+            tables.append(table := (Grid(), {}, origins.get(job)))
+        grid, rows, _ = table
         column = grid.columns[job] = array("i", [-1]) * len(rows)
         for batch in batches(enumerate(samples)):
             for position, sample in batch:
@@ -61,7 +64,7 @@ def lay_out(steps: dict[int, Sequence[Sample]]) -> Steps[Layout]:
                     grid.samples.append(sample)
                     column.append(position)
             yield
-    return Layout([grid for grid, _ in tables])
+    return Layout([grid for grid, _, _ in tables])
 
 
 def _has_any(rows: dict[Sample, int], samples: Sequence[Sample]) -> Steps[bool]:

@@ -15,6 +15,7 @@ from depalma.master.state.commands import CancelJobs, ReuseTasks, SubmitGraph
 from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.jobs import GraphStep
 from depalma.model.output.reported_values import packed_values
+from depalma.model.submission.followers import FOLLOWS
 from depalma.model.submission.reuse import KEY_BYTES
 from tests.unit.api import test_option_paths
 from tests.unit.api.test_graph_as_one import archive, ctl, end
@@ -98,9 +99,27 @@ async def test_who_may_not_read_the_steps_gets_neither_names_nor_errors(bench: A
 
     answer = await bench.get(path, headers=headers)
 
-    assert outcomes(answer) == [{"0": ["ran", "ran", "queued"], "1": ["queued", "failed", "ran"]}]
+    assert outcomes(answer) == [
+        {"0": ["ran"], "1": ["queued"]},
+        {"0": ["ran"], "1": ["failed"]},
+        {"0": ["queued"], "1": ["ran"]},
+    ]
     assert "secretly" not in json.dumps(answer)
-    assert outcomes(await bench.get(f"{path}?q=a", headers=headers)) == [{}]
+    assert outcomes(await bench.get(f"{path}?q=a", headers=headers)) == [{}, {}, {}]
+
+
+async def test_steps_without_their_names_share_rows_only_if_they_have_the_same_items(bench: Any, lab: Lab) -> None:
+    def follower(name: str, giver: int) -> JobSpec:
+        return step(
+            name, "a", "b", each_file=FOLLOWS, after=(Dependency(giver, each=True, gives_tasks=True, by_name=True),)
+        )
+
+    ids = submit(bench, step("align", "a_1", "a_2", "b_1"), follower("merge", -1), follower("call", -2))
+    token = (await bench.post("/v1/users", {"name": "vera", "role": "viewer"}, 201))["token"]
+
+    answer = await bench.get(f"/v1/jobs/{ids[0]}/samples", headers={"Authorization": f"Bearer {token}"})
+
+    assert [table["steps"] for table in answer["tables"]] == [["align"], ["merge", "call"]]
 
 
 async def test_an_archived_step_keeps_its_column(bench: Any, jobs: list[int]) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 
 from aiohttp import web
 
@@ -26,6 +26,7 @@ from depalma.master.state.queries.views import task_view
 from depalma.master.state.steps import Steps, batches
 from depalma.model.api.call_text import shortened
 from depalma.model.api.sample_tables import SampleCell, SampleRow, SampleTable, SampleTables
+from depalma.model.data.each_file import giver_of
 from depalma.model.jobs import GraphStep
 from depalma.model.submission.item_names import has_names, name_of
 from depalma.model.task_states import OUTCOMES
@@ -48,7 +49,7 @@ async def samples(api: Api, request: web.Request, job: Job) -> web.StreamRespons
     if job.spec.graph is None:
         raise Problem("unknown_job", f"job {job.id} is in no graph")
     jobs, more = await _steps(api, job.spec.graph)
-    layout = await _layout(api, request, jobs.values())
+    layout = await _layout(api, request, jobs)
     cells, tables = _Cells(api, layout), []
     for grid in layout.grids:
         steps = [jobs[step] for step in grid.columns]
@@ -81,22 +82,36 @@ async def _steps(api: Api, graph: GraphStep) -> tuple[dict[int, Job], bool]:
     return jobs, more or unpacked > MAX_STEPS
 
 
-async def _layout(api: Api, request: web.Request, jobs: Collection[Job]) -> Layout:
+async def _layout(api: Api, request: web.Request, jobs: dict[int, Job]) -> Layout:
     """Returns the tables for these steps as the caller may see them. They are made once while somebody asks."""
     recent = request.app[CACHES].layouts
-    key = tuple((job.id, job.total, job.removed, api.caller.may_read(job)) for job in jobs)
+    key = tuple((job.id, job.total, job.removed, api.caller.may_read(job)) for job in jobs.values())
     if (layout := recent.values.get(key)) is None:
         try:
-            steps = {job.id: await _samples_of(api, job) for job in jobs}
+            names = {job.id: await _names_of(api, job) for job in jobs.values()}
         except (*UNREADABLE, *DAMAGE, ArchivePaused):  # The next request tries again to read the names.
-            return await in_slices(lay_out({job.id: _indices(job) for job in jobs}))
-        layout = await in_slices(lay_out(steps))
+            return await in_slices(_laid_out(jobs, {}))
+        layout = await in_slices(_laid_out(jobs, names))
     recent.use(key, layout)
     return layout
 
 
-async def _samples_of(api: Api, job: Job) -> Sequence[Sample]:
-    """Returns the name of each task, or its index if the names are unknown or not for the caller."""
+def _laid_out(jobs: dict[int, Job], names: dict[int, list[str]]) -> Steps[Layout]:
+    """Arranges the steps by the names of their tasks, or by their indices where `names` has none."""
+    steps: dict[int, Sequence[Sample]] = {job.id: names.get(job.id) or _indices(job) for job in jobs.values()}
+    origins = {job.id: _origin(job, jobs) for job in jobs.values() if has_names(job.spec) and not names.get(job.id)}
+    return lay_out(steps, origins)
+
+
+def _origin(job: Job, jobs: dict[int, Job]) -> int:
+    """Returns the first of the steps from which a follower has its items one by one, and so in the same order."""
+    while (giver := giver_of(job.spec)) and giver.each and giver.job in jobs and jobs[giver.job].total == job.total:
+        job = jobs[giver.job]
+    return job.id
+
+
+async def _names_of(api: Api, job: Job) -> list[str]:
+    """Returns the name of each task; none if the names are unknown or not for the caller."""
     names: list[str] = []
     if has_names(job.spec) and api.caller.may_read(job):
         if job.id in api.state.jobs:
@@ -107,7 +122,7 @@ async def _samples_of(api: Api, job: Job) -> Sequence[Sample]:
                 names += (name_of(job.spec, task.argument.encode()) for task in batch if task.argument)
                 await slices.pause_if_due()
     # The archive cuts long arguments, which may make names equal.
-    return names if len(set(names)) == job.total else _indices(job)
+    return names if len(set(names)) == job.total else []
 
 
 def _indices(job: Job) -> Sequence[int]:
