@@ -213,6 +213,10 @@ async def test_a_sweep_is_filtered_by_state(bench: Any, lab: Lab, sweep: int) ->
     assert [row["index"] for row in await asyncio.to_thread(lab.client.compare, sweep, state="timed_out")] == [0]
 
 
+async def test_a_filter_does_not_deny_the_successes_that_it_leaves_out(lab: Lab, sweep: int) -> None:
+    assert "no task has succeeded" not in await ctl(lab, f"show {sweep} --sort loss --tasks timed_out")
+
+
 async def test_nan_comes_last_only_as_the_value_that_is_sorted_by(bench: Any, sweep: int) -> None:
     for sort, best in {"loss": 2, "min:loss": 1}.items():
         assert (await bench.get(f"/v1/ranking?jobs={sweep}&sort={sort}"))["tasks"][0]["index"] == best

@@ -39,7 +39,7 @@ def show_ranking(session: CliSession, jobs: Sequence[int], sort: str, state: str
     if not answer["names"]:
         who = f"job {jobs[0]} has" if len(jobs) == 1 else "these jobs have"
         session.narrate(f"{who} reported no numbers; a task does that with depalma.report(loss=0.3)")
-    if tasks and (doubt := doubt_about(tasks[0], name)):
+    if tasks and state is None and (doubt := doubt_about(tasks[0], name)):
         session.warn(doubt)
     if answer["total"] > len(tasks):
         session.narrate(f"these are {len(tasks):,} of {answer['total']:,} tasks; --limit shows more")
