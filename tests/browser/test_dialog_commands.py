@@ -135,7 +135,7 @@ def next_job(lab: Bench) -> Callable[[], object]:
 
 @case
 def submit_a_command(lab: Bench, _: str) -> Case:
-    fields = {"Command or script": 'cd /\necho "it\'s" {a,b} $PWD', "Name": "two lines", "Memory": "1 GB..2 GB "}
+    fields = {"Command or script": 'cd /\necho "it\'s" {a,b} $PWD', "Memory": "1 GB..2 GB "}
     fields |= {"Time limit": "2 h", "CPUs": "0.5", "Priority": "-2", "Array": "3-4"}
     return Case("/", "Submit a job", next_job(lab), fields)
 
@@ -143,7 +143,7 @@ def submit_a_command(lab: Bench, _: str) -> Case:
 @case
 def submit_a_script(lab: Bench, _: str) -> Case:
     script = f"#!{sys.executable}\nimport os\nprint('größe\\\\', os.getcwd() == os.environ['DEPALMA_SCRATCH'])"
-    return Case("/", "Submit a job", next_job(lab), {"Command or script": script, "Name": "pasted"})
+    return Case("/", "Submit a job", next_job(lab), {"Command or script": script})
 
 
 @case

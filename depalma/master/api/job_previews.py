@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 
 from msgspec.structs import replace
@@ -23,8 +23,9 @@ from depalma.master.state.cluster_state import ClusterState
 from depalma.master.state.handlers.job_changes import was_cancelled
 from depalma.master.state.jobs import Job
 from depalma.master.state.queries.dependent_jobs import Dependent, after_cancelling, after_retrying
+from depalma.master.state.queries.never_starts import no_host_cause
 from depalma.master.state.queries.progress import limit_starts
-from depalma.master.state.queue.resource_requests import limits_attempts
+from depalma.master.state.queue.resource_requests import limits_attempts, request_of
 from depalma.master.state.steps import Steps, batches
 from depalma.master.state.task_states import FAILURES, SUCCEEDED
 from depalma.model.api.previews import Preview
@@ -57,6 +58,7 @@ async def preview_of(
     preview = await in_slices(_preview(action, jobs, dependents, obstacles))
     if changes is not None:
         preview = await in_slices(_with_running_tasks(api.state, preview, jobs, changes))
+        preview = replace(preview, will_not=[*preview.will_not, *_without_host(api.state, jobs[:FEW], changes)])
     # A job that was shown as a mere dependent must not be acted on itself.
     numbers = [*(2 * job.id for job in jobs), *(2 * one.job.id + 1 for one in dependents)]
     return replace(preview, digest=await asyncio.to_thread(with_bound, preview.digest, numbers))
@@ -122,6 +124,15 @@ def _with_running_tasks(
     loses = [f"The running {tasks_named(overdue)} will be killed, for being over the new time limit."] * bool(overdue)
     digest = digest_of(preview.digest, sorted(losers))
     return replace(preview, will=preview.will + will, loses=preview.loses + loses, digest=digest)
+
+
+def _without_host(state: ClusterState, jobs: Sequence[Job], changes: JobChanges) -> Iterator[str]:
+    """Yields a sentence for each job that no host could run after the changes."""
+    for job in jobs:
+        specs = job.spec, changed_spec(job.spec, changes.given())
+        before, after = (request_of(spec, job.code_index, is_personal=job.request.is_personal) for spec in specs)
+        if after != before and (cause := no_host_cause(state, after)):
+            yield f"No host can then run job {job.id}: {cause}."
 
 
 def _has_begun(job: Job) -> bool:

@@ -9,8 +9,10 @@ from depalma.master.api.context import Api
 from depalma.master.api.job_previews import ids_named
 from depalma.master.api.previews import digest_of
 from depalma.master.api.task_copies import first_argument
+from depalma.master.state.queries.never_starts import no_host_cause
 from depalma.master.state.queue.awaited_ends import end_of
 from depalma.master.state.queue.dependencies import doomed
+from depalma.master.state.queue.resource_requests import request_of
 from depalma.model import JobSpec
 from depalma.model.api.previews import Preview
 from depalma.model.data.each_file import lacks_tasks, source_text
@@ -46,7 +48,9 @@ def submission_preview(
         *(reuse.lines if reuse else ()),
         "Nothing runs." if is_all_reused else line and _before_line(tasks, may_reuse=spec.reuse),
     ]
-    doubts = [*doubts, f"it will be cancelled at once: {doom}" if doom else ""]
+    request = request_of(planned, api.state.code_index_for(spec), is_personal=api.caller.proven)
+    no_host = "" if is_all_reused else no_host_cause(api.state, request)
+    doubts = [*doubts, doom and f"it will be cancelled at once: {doom}", no_host and f"no host can run it: {no_host}"]
     return Preview(
         will=[*filter(None, will)],
         line="" if is_all_reused else line,

@@ -52,6 +52,19 @@ async def test_a_limit_that_was_shown_as_harmless_kills_nothing(bench) -> None:
     assert (await bench.post(f"/v1/jobs/set?shown={digest}", body, 409))["code"] == "preview_changed"
 
 
+async def test_a_request_that_no_host_can_meet_is_named_beforehand(bench) -> None:
+    bench.host_up()
+    job = bench.submit()
+
+    async def doubts(cpus: int) -> list[str]:
+        new = await bench.post("/v1/jobs?dry_run=1", JOB | {"cpus": cpus})
+        changed = await bench.post("/v1/jobs/set?dry_run=1", {"jobs": [job], "changes": {"cpus": cpus}})
+        return [text.partition(":")[0] for text in new["will_not"] + changed["will_not"]]
+
+    assert await doubts(64) == ["No host can run it", "No host can then run job 1"]
+    assert await doubts(2) == []
+
+
 async def test_a_terminal_asks_only_before_a_limit_that_kills(lab: Lab, bench, questions) -> None:
     bench.host_up()
     job = with_ages(bench, 900, user=login_name())

@@ -12,6 +12,9 @@ export const isScript = (text, file) => Boolean(file) || text.trim().startsWith(
 /** Returns the name for a job that runs a script. Everybody sees names, so no other argument may become one. */
 export const scriptName = (text, file) => file || /^\s*(?:[\w.-]+ +)*?(?:\S*\/)?([\w.-]+\.(?:py|sh|R|jl))(?!\S)/.exec(text)?.[1];
 
+/** Returns the name that `depalmactl` gives to a job without one: that of its program. */
+export const programName = (text) => (isScript(text) ? "script" : text.trim().split(/[\s=]/)[0].split("/").at(-1).slice(0, 200));
+
 /** Whether a script asks for something in its comments, which only `depalmactl` reads. */
 export const hasDirectives = (text) => /^#(SBATCH|DEPALMA| \/\/\/ script)\b/m.test(text);
 

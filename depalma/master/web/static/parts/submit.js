@@ -4,7 +4,7 @@ import { capital, parseList } from "../core/format.js";
 import { html, useRef } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href, navigate } from "../core/router.js";
-import { isScript, PASTED, programOf, scriptName, withProgram } from "../core/script-job.js";
+import { isScript, PASTED, programName, programOf, scriptName, withProgram } from "../core/script-job.js";
 import { ctl, flags } from "../core/text.js";
 import { Field } from "./actions.js";
 import { CommandField, Program } from "./command-field.js";
@@ -106,7 +106,7 @@ export function submitJob(me) {
       if (data.length) options.data = data.map(parseDataSet);
       if (options.image) options.image.packages = packages; // The image may have no pip.
       const program = await programOf(text, file, options.image ? [] : packages);
-      return { path: "/v1/jobs", body: { kind: "command", ...program, ...options } };
+      return { path: "/v1/jobs", body: { kind: "command", name: programName(text), ...program, ...options } };
     },
     outcome: opened,
   };
