@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Callable, Collection, Sequence
+from math import inf
+from operator import attrgetter
 
 from msgspec.structs import asdict
 
@@ -22,6 +24,7 @@ from depalma.model.text.id_lists import ids_text
 
 #: Jobs that get a sentence of their own, of each kind.
 _NAMED = 10
+_conditions = attrgetter("idle_s", "cpu_percent", "gpu_percent", "hours")
 
 
 def of_drain(state: ClusterState, host: Host, deadline_s: float | None, *, keeps: bool, is_heard: bool) -> Preview:
@@ -49,11 +52,20 @@ def of_pause(state: ClusterState, host: Host, for_s: float | None) -> Preview:
     policy = host.owner_policy
     length = "until it is unpaused" if for_s is None else f"for {time_text(for_s)}"
     will = [f"{host.name} gets no new tasks {length}, and those there give way as its owner policy says."]
-    after_s = policy.requeue_s if policy.warn_s is None else policy.warn_s
-    if after_s is None or (for_s is not None and for_s <= after_s):
+    after_s = _stops_after_s(policy)
+    if (inf if for_s is None else for_s) <= after_s:
         return Preview(will=will, digest=digest_of(host.added_at))
-    spared = [] if policy.requeue_all else [job for job in host.by_job if not state.jobs[job].spec.restartable]
-    return _of_stopping(state, host, runs_again_if_moved, f"after {time_text(after_s)}", will, spared=spared)
+    when = f"after {time_text(after_s)}"
+    return _of_stopping(state, host, runs_again_if_moved, when, will, spared=_spared(state, host, policy))
+
+
+def _stops_after_s(policy: OwnerPolicy) -> float:
+    """Returns how long tasks give way before they are stopped, which may be for ever."""
+    return min(step for step in (policy.warn_s, policy.requeue_s, inf) if step is not None)
+
+
+def _spared(state: ClusterState, host: Host, policy: OwnerPolicy) -> list[int]:
+    return [] if policy.requeue_all else [job for job in host.by_job if not state.jobs[job].spec.restartable]
 
 
 def of_return(host: Host, what: str, *, is_under_way: bool) -> Preview:
@@ -64,12 +76,27 @@ def of_return(host: Host, what: str, *, is_under_way: bool) -> Preview:
     return Preview(will=[f"The {what} of {host.name} ends. It takes tasks again when it is up."], digest=digest)
 
 
-def of_owner_policy(host: Host, policy: OwnerPolicy, kept_cards: tuple[str, ...]) -> Preview:
-    """Returns what another owner policy changes."""
-    values = {field: (getattr(host.owner_policy, field), new) for field, new in asdict(policy).items()}
+def of_owner_policy(
+    state: ClusterState, host: Host, policy: OwnerPolicy, kept_cards: tuple[str, ...], *, is_paused: bool
+) -> Preview:
+    """Returns what another owner policy changes, and which tasks it may stop that the present one would not, or later.
+
+    Only the agent knows whether a condition holds, so any other condition may stop them.
+    """
+    old, after_s = host.owner_policy, _stops_after_s(policy)
+    values = {field: (getattr(old, field), new) for field, new in asdict(policy).items()}
     values["keep_gpus"] = host.withheld_cards, kept_cards
     then = ["This holds at once, also for the tasks that run there."]
-    return of_settings(f"host {host.name}", values, host.added_at, then=then)
+    changes = of_settings(f"host {host.name}", values, host.added_at, then=then)
+    is_harsher = after_s < _stops_after_s(old) or policy.requeue_all > old.requeue_all
+    if policy.watches:
+        may_stop = is_harsher or _conditions(policy) != _conditions(old)
+    else:
+        may_stop = is_harsher and (is_paused or host.presence is not None)
+    if not may_stop or after_s == inf:
+        return changes
+    when, spared = f"if the owner has the host for {time_text(after_s)},", _spared(state, host, policy)
+    return _of_stopping(state, host, runs_again_if_moved, when, changes.will, matters=changes.digest, spared=spared)
 
 
 def of_group(state: ClusterState, group: str, after: set[str]) -> Preview:

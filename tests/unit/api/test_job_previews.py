@@ -250,6 +250,8 @@ async def test_a_retry_asks_before_it_revives_the_job_of_another(lab: Lab, bench
         ("revoke h2", {}, True),
         ("pause h1 --remote", {}, True),
         ("pause h1 --remote --for 1m", {}, False),
+        ("set h1 --owner hours=sat-sun", {}, True),
+        ("set h1 --owner lower_s=1", {}, False),
     ],
 )
 async def test_a_terminal_asks_before_a_host_loses_anything(lab: Lab, bench, questions, words, spec, asks) -> None:

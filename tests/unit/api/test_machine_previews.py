@@ -87,6 +87,31 @@ async def test_a_pause_loses_the_work_that_the_owner_policy_ends_in_its_time(ben
     assert (preview["jobs"], len(preview["loses"])) == (stopped, len(stopped))
 
 
+@pytest.mark.parametrize(
+    ("present", "is_paused", "change", "stopped"),
+    [
+        ({}, False, {"hours": "sat-sun"}, [1]),
+        ({}, False, {"hours": "sat-sun", "warn_s": None, "requeue_s": None}, []),
+        ({}, False, {"requeue_all": True}, []),
+        ({}, True, {"requeue_all": True}, [1, 2]),
+        ({"idle_s": 60}, False, {"warn_s": 10}, [1]),
+        ({"idle_s": 60}, False, {"lower_s": 1, "warn_s": 320}, []),
+        ({"idle_s": 60}, False, {"idle_s": 0}, []),
+    ],
+)
+async def test_an_owner_policy_names_the_work_that_it_may_stop_sooner(bench, present, is_paused, change, stopped):
+    bench.host_up()
+    for restartable in (True, False):
+        bench.assign(bench.submit(restartable=restartable), 0)
+    await bench.call("PATCH", "/v1/hosts/h1/owner", 200, json={"suspend_s": 5, **present})
+    if is_paused:
+        await bench.post("/v1/hosts/h1/pause", {})
+
+    preview = await bench.call("PATCH", "/v1/hosts/h1/owner?dry_run=1", 200, json=change)
+
+    assert (preview["jobs"], len(preview["loses"])) == (stopped, len(stopped))
+
+
 async def test_a_user_without_their_quota_gets_that_of_each_user(bench):
     for name, slots in {"*": 4, "ann": 9}.items():
         await bench.call("PUT", f"/v1/quotas/user/{name}", 200, json={"most": {"slots": slots}})

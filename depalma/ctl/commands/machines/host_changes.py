@@ -141,6 +141,7 @@ def host_add(
 )
 @click.option("--no-owner", is_flag=True, help="Remove its owner policy.")
 @_RESOURCES
+@YES
 @_NAME
 @click.pass_context
 def host_set(
@@ -157,11 +158,12 @@ def host_set(
     no_owner: bool,
     person: str | None,
     resources: dict[str, int],
+    yes: bool,
 ) -> None:
     """Change the settings of a host.
 
     Only the settings that you give are changed. Running tasks continue, even if the host now has fewer slots or other
-    groups.
+    groups. At a terminal, it asks before an owner policy may stop work.
     """
     session = ctx.find_object(CliSession)
     assert session is not None
@@ -181,9 +183,9 @@ def host_set(
     if owner or no_owner:
         if body or (owner and no_owner):
             raise click.UsageError("--owner and --no-owner cannot be combined with other options", ctx)
-        view = session.run(
-            host_routes.change_owner_policy(name, owner) if owner else host_routes.remove_owner_policy(name)
-        )
+        change = partial(host_routes.change_owner_policy, name, owner)
+        call = change if owner else partial(host_routes.remove_owner_policy, name)
+        view = confirmed_if_lossy(session, call, f"Change {name}?", yes=yes)
         _show(session, view, f"set {listed(owner)}" if owner else "has no owner policy now")
         return
     if not body:

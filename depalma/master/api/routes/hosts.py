@@ -327,7 +327,8 @@ async def reset_owner(api: Api, request: web.Request) -> web.StreamResponse:
 async def _change_owner(api: Api, request: web.Request, command: SetOwner) -> web.StreamResponse:
     def preview() -> Preview:
         policy, kept_cards = accepted(policy_after(api.state, command))
-        return host_previews.of_owner_policy(api.state.hosts[command.host], policy, kept_cards)
+        host = api.state.hosts[command.host]
+        return host_previews.of_owner_policy(api.state, host, policy, kept_cards, is_paused=_is_paused(host))
 
     return _host(api, request, command.host, await execute_as_shown(api, request, command, preview, "set_owner"))
 
