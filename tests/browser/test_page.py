@@ -1080,6 +1080,8 @@ def test_users_are_shown_and_offered_what_they_may(own_page: Page, lab: Lab) -> 
     expect(page.locator(".lead")).to_have_text("bob computes on h1.")
     act(page, button(page, "Change"), hours="mon-sun")
     button(page, "Not now").click()
+    expect(page.locator("dialog .notice.bad")).to_contain_text("bob) will be stopped after 5m")
+    button(page.locator("dialog"), "Pause").click()
     expect(page.locator(".heading .state")).to_have_text("Owner present")
     check_commands(page)
     button(page, "Let it compute").click()

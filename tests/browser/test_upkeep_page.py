@@ -143,7 +143,7 @@ def test_a_double_click_pauses_a_workstation_and_another_lets_it_compute(page_of
       const send = fetch;
       window.sent = [];
       window.fetch = (url, options) => {
-        if (options.method === "POST") sent.push(url.split("/").pop());
+        if (options.method === "POST") sent.push(url.split("?")[0].split("/").pop());
         return send(url, options);
       };
     }""")
@@ -181,6 +181,7 @@ def test_a_failed_command_shows_its_output_and_is_withdrawn(page_of: PageOf, lab
         failed = client.run_on_hosts(["sh", "-c", "echo no such $0; exit 7", "driver"]).index
     page = page_of("ada", f"/code/{failed}")
     expect(page.locator(".card", has_text="Where it failed")).to_contain_text("no such driver")
+    expect(page.locator(".card", has_text="Details")).to_contain_text("sh -c 'echo no such $0; exit 7' driver")
     dialog = opened(button(page, "Withdraw"))
     expect(losses(dialog)).to_contain_text(f"The command (entry {failed} of")
     confirm(dialog)

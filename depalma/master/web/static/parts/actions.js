@@ -84,6 +84,14 @@ export async function perform(run, message) {
   }
 }
 
+/** Does an action without fields at one press, unless its dry run shows a loss or the jobs of others: then it asks. */
+export const askIfLossy = (action) =>
+  perform(async () => {
+    const { loses, affects_others: affectsOthers, digest } = await send(action, {}, { dry_run: 1 });
+    if (loses.length || affectsOthers) ask(action);
+    else report(action.outcome(await send(action, {}, { shown: digest })));
+  });
+
 /** Takes the focus when the element that had it is gone, so that a keyboard goes on from the view. */
 const focusView = () => document.querySelector("main")?.focus({ preventScroll: true });
 

@@ -5,7 +5,7 @@ import { count, size } from "../core/format.js";
 import { html, useState } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href, navigate, setQuery } from "../core/router.js";
-import { ctl, flags } from "../core/text.js";
+import { ctl, flags, quote } from "../core/text.js";
 import { ActionButton } from "../parts/actions.js";
 import { Card, Empty, Facts, hostLink, loaded, momentLink, Page } from "../parts/layout.js";
 import { State } from "../parts/state.js";
@@ -136,7 +136,7 @@ function Actions({ entry: { index, withdrawn_by, lagging } }) {
 const factsOf = (entry) => ({
   Kind: entry.rollback_of || entry.kind === "empty" ? `Rollback to entry ${entry.rollback_of}` : entry.kind,
   "Withdrawn by": entry.withdrawn_by > 0 && html`<a href=${href(`/code/${entry.withdrawn_by}`)}>Entry ${entry.withdrawn_by}</a>`,
-  Command: entry.argv.length > 0 && html`<code>${entry.argv.join(" ")}</code>`,
+  Command: entry.argv.length > 0 && html`<code>${entry.argv.map(quote).join(" ")}</code>`,
   Added: momentLink(entry.added_at),
   By: entry.added_by,
   Size: entry.size && size(entry.size),

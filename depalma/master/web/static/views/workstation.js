@@ -6,7 +6,7 @@ import { html, useState } from "../core/html.js";
 import { now, useView } from "../core/live.js";
 import { path } from "../core/router.js";
 import { ctl, flags } from "../core/text.js";
-import { ActionButton, perform } from "../parts/actions.js";
+import { ActionButton, askIfLossy, perform } from "../parts/actions.js";
 import { HostLoad, HostProblems, HostTasks, ifMeasured, reasonOf } from "../parts/host-cards.js";
 import { Icon } from "../parts/icon.js";
 import { Card, Command, Empty, Facts, Figure, loaded, Page } from "../parts/layout.js";
@@ -20,14 +20,18 @@ const PAUSES = [
   ["", "until I say so"],
 ];
 
+const pause = (name, length) => ({
+  title: `Pause ${name}`,
+  verb: "Pause",
+  command: () => ctl("host", "pause", name, flags({ for: length })),
+  request: () => ({ path: `/v1/hosts/${name}/pause`, body: length ? { for_s: length } : {} }),
+  outcome: () => ({ message: `${name} is paused.` }),
+});
+
 // Each button keeps its place and its meaning, so that a second press cannot undo the first.
 function Switch({ host: { name, actions } }) {
   const [length, setLength] = useState("2h");
-  const notNow = () =>
-    perform(
-      () => post(`/v1/hosts/${name}/pause`, length ? { for_s: length } : {}),
-      `${name} is paused.`,
-    );
+  const notNow = () => askIfLossy(pause(name, length));
   const goOn = () => perform(() => post(`/v1/hosts/${name}/unpause`), `${name} may compute again.`);
   const isPaused = actions.includes("unpause");
   return html`
@@ -39,7 +43,7 @@ function Switch({ host: { name, actions } }) {
         </select>
         ${isPaused && html`<button class="primary large" onClick=${goOn}><${Icon} name="play" />Let it compute</button>`}
       </div>
-      <${Command} text=${isPaused ? ctl("host", "unpause", name) : ctl("host", "pause", name, flags({ for: length }))} />
+      <${Command} text=${isPaused ? ctl("host", "unpause", name) : pause(name, length).command()} />
     </div>
   `;
 }
