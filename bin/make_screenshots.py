@@ -56,6 +56,7 @@ def shoot_for_manual(page: Page, directory: Path) -> None:
     page.get_by_role("button", name="Submit a job").click()
     for label, text in {"Command or script": "python train.py", "Memory": "8G", "Time limit": "2d"}.items():
         page.get_by_label(re.compile(f"^{label}")).fill(text)
+    page.locator("dialog .forecast:not([aria-busy])").wait_for()
     page.locator("dialog").screenshot(path=directory / "submit.png")
 
 
