@@ -243,10 +243,10 @@ def test_escape_asks_before_it_loses_a_script_or_a_token(page: Page, lab: Lab) -
     button(page, "Close").click()
 
     visit(page, "/users")
-    page.route("**/v1/users", lambda route: held.append(route), times=1)
+    page.route("**/v1/users?shown=*", lambda route: held.append(route), times=1)
     button(page, "Add a user").click()
     page.locator("dialog [name=name]").fill("cyd")
-    with page.expect_request("**/v1/users"):
+    with page.expect_request("**/v1/users?shown=*"):
         page.locator("dialog .primary").click()
     page.keyboard.press("Escape")
     assert "not answered yet" in questions[-1]
